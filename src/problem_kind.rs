@@ -338,9 +338,10 @@ impl ProblemKind {
                  that copy, and restart the node later."
             }
             Self::CommandsReapplied => {
-                "If you have changed what an existing command does, stop the node, put the copy in \
-                 the place of its data directory, and start and close the earlier program first. \
-                 Otherwise delete the copy; a restart ends this problem."
+                "If you have changed what an existing command does, stop the node, rename its data \
+                 directory, move the copy to the old name, and start and close the earlier \
+                 program. The copy lacks all writes since this start. Otherwise delete it; a \
+                 restart ends this problem."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use quorate_engine::DecodedBatch;
 use quorate_replicator::application::Application;
-use quorate_storage::{Body, DataDir, Entry, Index, RealDisk, replace_file};
+use quorate_storage::{Body, DataDir, Disk as _, Entry, Index, RealDisk, replace_file};
 
 use crate::build_id::BUILD;
 use crate::generated_key;
@@ -22,7 +22,6 @@ const COPY: &str = "kept-log-";
 
 /// The part of a group's log that a start applies again.
 pub(crate) struct Replay {
-    checkpoint: Index,
     last: Index,
     first_command: Option<Index>,
 }
@@ -35,7 +34,7 @@ impl Replay {
             _ => false,
         };
         let last = checkpoint.max(log.last().map_or(0, |it| it.index));
-        Self { checkpoint, last, first_command: log.iter().find(has_command).map(|it| it.index) }
+        Self { last, first_command: log.iter().find(has_command).map(|it| it.index) }
     }
 }
 
@@ -57,7 +56,7 @@ pub(crate) fn check(
     let is_foreign =
         |(replay, end): (&Replay, &Index)| replay.first_command.is_some_and(|it| it <= *end);
     let message = (is_alone && !is_first && replays.iter().zip(&ends).any(is_foreign)).then(|| {
-        let kept = match copy(directory, path, replays.iter().map(|it| it.checkpoint).sum()) {
+        let kept = match copy(directory, path, replays.iter().map(|it| it.last).sum()) {
             Ok(copy) => format!("the data from before is in {}", copy.display()),
             Err(error) => format!("the data from before could not be copied: {error}"),
         };
@@ -77,10 +76,10 @@ pub(crate) fn check(
     message.inspect(|it| tracing::warn!("{it}"))
 }
 
-/// Makes the copy, and removes earlier ones. One with the same `checkpoints` stays instead, because
-/// it is from before the first replay of these commands.
-fn copy(directory: &DataDir, path: &Path, checkpoints: Index) -> io::Result<PathBuf> {
-    let copy = path.join(format!("{COPY}{checkpoints}"));
+/// Makes a copy of logs with `entries` in all, unless it exists. Earlier copies stay, because each
+/// may be the only one that its program can open.
+fn copy(directory: &DataDir, path: &Path, entries: Index) -> io::Result<PathBuf> {
+    let copy = path.join(format!("{COPY}{entries}"));
     let disk = RealDisk::new(&copy);
     if matches!(DataDir::peek(&disk), Ok(Some(_))) {
         return Ok(copy);
@@ -92,16 +91,12 @@ fn copy(directory: &DataDir, path: &Path, checkpoints: Index) -> io::Result<Path
     if directory.root().free_bytes().is_some_and(|free| free / 2 < bytes) {
         return Err(io::Error::other("it would take more than half of the free space"));
     }
-    generated_key::copy(path, directory.store(), &copy)
+    // With the record, the copy is guarded too, once it has taken the place of the directory.
+    let record = fs::read(path.join(RECORD)).unwrap_or_default();
+    disk.create_dir_all("")
+        .and_then(|()| replace_file(&disk, RECORD, &record))
+        .and_then(|()| generated_key::copy(path, directory.store(), &copy))
         .and_then(|()| directory.copy_to(&disk).map_err(io::Error::other))
         .inspect_err(|_| drop(fs::remove_dir_all(&copy)))?;
-    directory.root().sync_dir("")?;
-    for name in directory.root().list("")? {
-        let number = name.strip_prefix(COPY).and_then(|it| it.parse::<Index>().ok());
-        if number.is_some_and(|it| it != checkpoints) {
-            // A leftover only wastes space.
-            let _ = fs::remove_dir_all(path.join(name));
-        }
-    }
-    Ok(copy)
+    directory.root().sync_dir("").map(|()| copy)
 }

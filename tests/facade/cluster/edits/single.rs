@@ -189,17 +189,29 @@ async fn replay_by_another_build_is_reported_and_leaves_a_copy_with_the_old_resu
         assert!(data.reapplies::<Users<NoMail>>().await, "{driver}");
         assert!(!data.reapplies::<Users<NoMail>>().await, "{driver}");
         [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-log-").try_into().unwrap();
+        // The edited program starts on the copy by mistake.
+        assert!(data.reapplies::<Users<NoMail>>().await, "{driver}");
+        [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-log-").try_into().unwrap();
         assert_eq!(addresses::<0>(&data.open::<Users>().await).await, 3);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn checkpoint_that_is_rebuilt_from_the_log_of_another_build_is_reported() {
+async fn each_rebuild_of_a_checkpoint_from_the_log_of_another_build_leaves_a_current_copy() {
     let data = Data::new("local", true).await;
     data.rebuild();
-    assert!(!data.reapplies::<Users<NoMail>>().await);
-    std::fs::write(data.0.node.data_dir.join("checkpoint/g0.redb"), [7; 8192]).unwrap();
-    assert!(data.reapplies::<Users<NoMail>>().await);
+    assert!(!data.reapplies::<Users>().await);
+    for users in [3, 4] {
+        std::fs::write(data.0.node.data_dir.join("checkpoint/g0.redb"), [7; 8192]).unwrap();
+        let (node, mut config) = (data.open::<Users>().await, data.0.clone());
+        let message = problem(&node, "commands_reapplied").unwrap();
+        config.node.data_dir = message.split_once(" is in ").unwrap().1.into();
+        add_users(&node, 1).await;
+        node.close().await.unwrap();
+        let copy = Data(config, tempfile::tempdir().unwrap()).open::<Users>().await;
+        assert_eq!(addresses::<0>(&copy).await, users);
+        copy.close().await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
