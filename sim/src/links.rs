@@ -39,6 +39,8 @@ enum Case {
     Groups(&'static [usize]),
     /// Like `Groups`, but each writer uses one node, and all nodes have writers.
     Scattered,
+    /// One node misses the writes to 16 groups, and then returns.
+    Returning,
     /// Only the link to one follower is slow.
     SlowFollower,
     /// One message in a hundred is lost without a word.
@@ -80,6 +82,7 @@ impl Plan {
                 Groups(&[0, 1, 2, 3]),
                 Groups(&[1]),
                 Scattered,
+                Returning,
             ],
             _ => &[
                 Direct,
@@ -90,12 +93,13 @@ impl Plan {
                 Groups(&[0]),
                 Groups(&[1]),
                 Scattered,
+                Returning,
             ],
         };
         let (mut rng, case) = (Rng::with_seed(seed), cases[seed as usize % cases.len()]);
         let (writers, calls, call_bytes) = match case {
             SlowFollower => (8, 5, MB),
-            Groups(_) | Scattered => [(8, 1, MB), (40, 3, MB / 10)][rng.usize(..2)],
+            Groups(_) | Scattered | Returning => [(8, 1, MB), (40, 3, MB / 10)][rng.usize(..2)],
             _ => (rng.u8(1..=4), 2, MB),
         };
         Self {
@@ -104,7 +108,7 @@ impl Plan {
             delay: Duration::from_millis([1, 40][rng.usize(..2)]),
             groups: match case {
                 SlowFollower if rng.bool() => 6,
-                Groups(_) | Scattered => 16,
+                Groups(_) | Scattered | Returning => 16,
                 _ => 1,
             },
             writers,
@@ -125,7 +129,7 @@ impl Plan {
     /// Returns the positions of the nodes that get the calls of a writer. The proposer has 0.
     fn entries(self, writer: usize, nodes: usize) -> Vec<usize> {
         match self.case {
-            Case::Direct | Case::Impatient | Case::SlowFollower => vec![0],
+            Case::Direct | Case::Impatient | Case::SlowFollower | Case::Returning => vec![0],
             Case::Confirmed => Vec::from_iter(0..nodes),
             Case::Groups(entries) => entries.to_vec(),
             Case::Scattered => vec![writer % nodes],
@@ -151,7 +155,7 @@ pub fn run_links(
         let faults = LinkFaults::none().delay(plan.delay..=plan.delay).loss(loss);
         hub.set_faults(&faults).expect("the faults are valid");
         let mut sites = sites::start(driver, &hub, plan.groups, plan.rate).await;
-        let measured = measure(plan, seed, &mut sites).await;
+        let measured = measure(plan, seed, &hub, &mut sites).await;
         for site in &sites {
             site.node.close().await.or_else(|error| violation(error.to_string()))?;
         }
@@ -174,7 +178,7 @@ struct Measured {
     waited: Duration,
 }
 
-async fn measure(plan: Plan, seed: u64, sites: &mut [Site]) -> Checked<Measured> {
+async fn measure(plan: Plan, seed: u64, hub: &MemoryHub, sites: &mut [Site]) -> Checked<Measured> {
     // The leaders of all groups move to one node.
     sleep(Duration::from_secs(8)).await;
     Writer::open(&sites[0], 100).await?;
@@ -186,6 +190,11 @@ async fn measure(plan: Plan, seed: u64, sites: &mut [Site]) -> Checked<Measured>
         writers.push(Writer::open(&sites[0], number).await?);
     }
     shape(plan, sites);
+    let mut absent = (plan.case == Case::Returning).then(|| sites[1].node.status().node);
+    if let Some(node) = absent {
+        hub.disconnect(node);
+        sites.iter().for_each(|site| site.uplink.state().unreachable = absent);
+    }
     let (began, mut large, mut waited) = (Instant::now(), JoinSet::new(), Duration::ZERO);
     let mut entries = Vec::from_iter((0..writers.len()).flat_map(|writer| {
         plan.entries(writer, sites.len()).into_iter().map(move |entry| (writer, entry))
@@ -211,6 +220,10 @@ async fn measure(plan: Plan, seed: u64, sites: &mut [Site]) -> Checked<Measured>
     while !large.is_empty() || sites[1..].iter().any(|site| logged(site) < proposed) {
         if began.elapsed() > 2 * PATIENCE {
             return violation("a node never catches up");
+        }
+        if let Some(node) = absent.take_if(|_| large.is_empty()) {
+            hub.reconnect(node);
+            sites.iter().for_each(|site| site.uplink.state().unreachable = None);
         }
         waited = waited.max(small.write(1, 10).await?);
         sleep(PAUSE).await;

@@ -363,6 +363,9 @@ impl QuorumEngine {
             }
             PeerMessage::Ask { from: first } => self.on_ask(from, first, out),
             PeerMessage::Heights(heights) => self.on_heights(from, heights, out),
+            PeerMessage::Delivery { first, step } => {
+                self.catch_up.on_delivery(from, first, step, view, out);
+            }
             PeerMessage::Probe { height, round, asks } => {
                 self.consensus.on_probe(from, (height, round, asks), view, out);
             }
@@ -410,6 +413,9 @@ impl QuorumEngine {
             }
             PeerMessage::Ask { from: first } => self.on_ask(from, first, out),
             PeerMessage::Heights(heights) => self.on_heights(from, heights, out),
+            PeerMessage::Delivery { first, step } => {
+                self.catch_up.on_delivery(from, first, step, view, out);
+            }
             // A removed validator may have missed the height that removed it.
             PeerMessage::Consensus(message, _) => {
                 self.catch_up.notify_if_lagging(from, message.height(), view, out);

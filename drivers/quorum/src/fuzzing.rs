@@ -35,6 +35,7 @@ pub fn said(chain: &ChainId, message: &Message) -> Option<Message> {
             message::welcome(chain, (&incarnation, since), answer)
         }
         PeerMessage::Probe { height, round, asks } => message::probe(chain, height, round, asks),
+        PeerMessage::Delivery { first, step } => message::delivery(chain, first, step),
         PeerMessage::Compare => message::compare(chain),
         PeerMessage::Attestation { index, signature } => message::attest(chain, index, &signature),
         PeerMessage::Time { log_time, asks } => {

@@ -39,6 +39,7 @@ const COMPARE: u8 = 11;
 const ATTESTATION: u8 = 12;
 const TIME: u8 = 13;
 const PROBE: u8 = 14;
+const DELIVERY: u8 = 15;
 
 /// The height that a node asks for to get a snapshot. Every log begins after it.
 pub(crate) const SNAPSHOT: u64 = 0;
@@ -63,6 +64,8 @@ pub(crate) enum PeerMessage {
     Ask { from: u64 },
     /// Decided heights, in order.
     Heights(Vec<CertifiedBlock>),
+    /// Tracks a large response to the request for the heights from `first` on.
+    Delivery { first: u64, step: Delivery },
     /// Requests the receiver's claim for a linearizable read.
     Read { nonce: u64 },
     /// Reply to `Read`: the last height that the sender has precommitted to or knows to be decided.
@@ -81,6 +84,17 @@ pub(crate) enum PeerMessage {
     Probe { height: u64, round: u32, asks: bool },
     /// A change proposal, with approvals by validators of `epoch`.
     Approvals { epoch: u64, change_proposal: Bytes, approvals: Vec<(u64, Signature)> },
+}
+
+/// The steps by which a node tells a slow response from a lost one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// Travels ahead of the response.
+    Notice = 0,
+    /// The receiver of the notice still lacks the response.
+    Probe = 1,
+    /// Answers a probe, and travels behind the response.
+    Reply = 2,
 }
 
 /// A validator's answer to a peer that announced its directory id.
@@ -250,6 +264,12 @@ pub(crate) fn probe(chain: &ChainId, height: u64, round: u32, asks: bool) -> Mes
     plain(to)
 }
 
+pub(crate) fn delivery(chain: &ChainId, first: u64, step: Delivery) -> Message {
+    let mut to = begin(chain, DELIVERY);
+    to.u64(first).u8(step as u8);
+    plain(to)
+}
+
 pub(crate) fn hello(chain: &ChainId, incarnation: &[u8; 16], since: u64) -> Message {
     let mut to = begin(chain, HELLO);
     to.raw(incarnation).u64(since);
@@ -319,6 +339,15 @@ impl PeerMessage {
             HELLO => Self::Hello { incarnation: from.array()?, since: from.u64()? },
             TIME => Self::Time { log_time: from.u64()?, asks: from.bool()? },
             PROBE => Self::Probe { height: from.u64()?, round: from.u32()?, asks: from.bool()? },
+            DELIVERY => Self::Delivery {
+                first: from.u64()?,
+                step: match from.u8()? {
+                    0 => Delivery::Notice,
+                    1 => Delivery::Probe,
+                    2 => Delivery::Reply,
+                    _ => return Err(DecodeError::Malformed(Malformed("unknown step"))),
+                },
+            },
             COMPARE => Self::Compare,
             ATTESTATION => {
                 Self::Attestation { index: from.u64()?, signature: signature::read(&mut from)? }

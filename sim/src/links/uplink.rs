@@ -31,6 +31,8 @@ pub(super) struct State {
     pub(super) rate: usize,
     /// Lower rates for single channels to single peers.
     pub(super) limits: BTreeMap<(NodeId, Channel), usize>,
+    /// A peer without a connection, whose messages never reach the wire.
+    pub(super) unreachable: Option<NodeId>,
     pub(super) sent_bytes: usize,
     /// Each message with the number of its unsent bytes.
     queues: BTreeMap<(NodeId, Channel), VecDeque<(Bytes, usize)>>,
@@ -54,7 +56,7 @@ impl Uplink {
     }
 
     fn tick(&self) {
-        let State { rate, limits, sent_bytes, queues } = &mut *self.state();
+        let State { rate, limits, sent_bytes, queues, .. } = &mut *self.state();
         let mut left = *rate / TICKS_PER_SECOND;
         for channel in PRIORITIES {
             let mut busy = Vec::from_iter(
@@ -93,6 +95,9 @@ impl Transport for Uplink {
 
     fn send(&self, to: NodeId, channel: Channel, message: Bytes) -> Result<(), SendError> {
         let (mut state, bytes) = (self.state(), message.len());
+        if state.unreachable == Some(to) {
+            return Ok(());
+        }
         let queue = state.queues.entry((to, channel)).or_default();
         if queue.iter().map(|(_, unsent)| unsent).sum::<usize>() + bytes > QUEUE_BYTES_MAX {
             return Err(SendError::QueueFull);

@@ -6,6 +6,8 @@
 //!   ask     ----------> a snapshot       if the peer has trimmed those heights from its log
 //! ```
 //!
+//! A notice travels ahead of a large response, so that the node does not ask all peers for it.
+//!
 //! A peer's reported height is only a hint that triggers a request. A node therefore asks any peer,
 //! even one that it does not know as a validator: all validators that it knows may have been
 //! replaced. The node accepts heights in order, each with its certificate. It accepts a snapshot
@@ -41,7 +43,7 @@ use super::tickets::Tickets;
 use super::view::View;
 use crate::keys::Keys;
 use crate::mark::Mark;
-use crate::message::{CertifiedBlock, body_parts};
+use crate::message::{CertifiedBlock, Delivery, body_parts};
 
 /// Both sides of catch-up: fetching heights from peers, and serving heights to peers.
 #[derive(Debug, Default)]
@@ -161,6 +163,22 @@ impl CatchUp {
         self.requests.ask_next_peer(&mut self.peers, view, out);
     }
 
+    /// Handles a message about a large response, which either this node or `from` has requested.
+    pub(super) fn on_delivery(
+        &mut self,
+        from: NodeId,
+        first: u64,
+        step: Delivery,
+        view: &View,
+        out: &mut Output,
+    ) {
+        match step {
+            Delivery::Notice => self.requests.on_notice(from, first, &self.peers, view),
+            Delivery::Probe => server::reply_to_probe(from, first, view, out),
+            Delivery::Reply => self.requests.on_loss(from, first),
+        }
+    }
+
     /// Starts handling a response with heights. Returns `None` if this node did not request it.
     pub(super) fn begin_response(
         &mut self,
@@ -230,7 +248,7 @@ impl CatchUp {
         if first > view.mark.height {
             notify_lagging(from, 0, &mut self.peers, view, out);
         } else if let Some(last) = log.last().filter(|(entry, _)| entry.index == first) {
-            self.server.sending(from, first, body_parts(&last.0.body).1.len(), view);
+            self.server.sending(from, first, body_parts(&last.0.body).1.len(), view, out);
             server::send_last(from, last, gate, &mut self.peers, view, out);
         } else if first < log.first() || first == 1 && self.is_log_outdated {
             self.snapshots.request(from, log.checkpoint(), &mut self.peers, view, out);
@@ -453,6 +471,33 @@ mod tests {
             late.step(Input::Timer(SYNC));
         }
         assert_eq!(late.engine.catch_up.requests.timeout(), ASK_AGAIN_AFTER);
+    }
+
+    #[test]
+    fn announced_response_is_awaited_until_it_is_lost() {
+        let mut late = LaggingNode::new();
+        late.receive_status(3, &[1, 2]);
+        assert_eq!(late.requests(), [(1, 1)]);
+        late.receive(1, message::delivery(&late.chain, 1, Delivery::Notice));
+        for (from, first, asked) in [(2, 1, None), (1, 7, None), (1, 1, Some((2, 1)))] {
+            late.receive(from, message::delivery(&late.chain, first, Delivery::Reply));
+            late.now += Duration::from_secs(3);
+            late.step(Input::Timer(SYNC));
+            assert_eq!(late.requests().pop(), asked);
+        }
+    }
+
+    #[test]
+    fn peer_that_only_announces_wastes_about_a_tenth_of_the_time() {
+        let (mut late, mut seconds_wasted) = (LaggingNode::new(), 0);
+        late.receive_status(3, &[1, 2]);
+        for _ in 0..1000 {
+            seconds_wasted += usize::from(late.requests().is_empty());
+            late.receive(1, message::delivery(&late.chain, 1, Delivery::Notice));
+            late.now += Duration::from_secs(1);
+            late.step(Input::Timer(SYNC));
+        }
+        assert!((50..=100).contains(&seconds_wasted), "{seconds_wasted}");
     }
 
     #[test]

@@ -5,6 +5,12 @@ use std::time::Duration;
 use quorate_driver_api::{Message, Outgoing, Output};
 use quorate_replicator::NodeId;
 
+/// A node sends a notice ahead of batches of at least this size.
+pub(super) const NOTICE_FROM_BYTES: usize = 16 << 10;
+
+/// The time that a notice has wasted counts against its sender for this many times its length.
+pub(super) const DEBT_FACTOR: u32 = 10;
+
 /// Sends a small message on the control channel.
 pub(super) fn urgent(to: Vec<NodeId>, message: Message, out: &mut Output) {
     if !to.is_empty() {

@@ -1,6 +1,7 @@
 //! The table of peers, with the liveness and progress of each.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use quorate_driver_api::Now;
 use quorate_replicator::{NodeId, PeerStatus};
@@ -33,6 +34,8 @@ pub(super) struct Peer {
     pub(super) last_sent: Option<(Index, Now)>,
     /// When the outstanding request for heights was sent to the peer, if there is one.
     pub(super) asked_at: Option<Now>,
+    /// The last wait that a notice of the peer has prolonged.
+    pub(super) last_wait: Range<Now>,
     pub(super) is_receiving_snapshot: bool,
 }
 

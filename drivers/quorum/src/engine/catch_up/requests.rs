@@ -10,7 +10,9 @@ use super::peers::Peers;
 use crate::engine::send;
 use crate::engine::timers::SYNC;
 use crate::engine::view::View;
-use crate::message::{self, CertifiedBlock, HEIGHTS_BYTES, HEIGHTS_MAX, SNAPSHOT, body_parts};
+use crate::message::{
+    self, CertifiedBlock, Delivery, HEIGHTS_BYTES, HEIGHTS_MAX, SNAPSHOT, body_parts,
+};
 
 /// Delay before requesting a height, because its votes may already be in flight.
 pub(super) const ASK_AFTER: Duration = Duration::from_millis(50);
@@ -20,6 +22,12 @@ pub(super) const ASK_AGAIN_AFTER: Duration = Duration::from_millis(300);
 
 /// Maximum time to wait for a response when responses are slow.
 const ASK_AGAIN_AFTER_MAX: Duration = Duration::from_secs(5);
+
+/// Maximum time to wait for an announced response, which may queue behind those of other groups.
+const ANNOUNCED_WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// A peer wastes time if it takes more than this many times as long as the last response took.
+const SLOWNESS_MAX: u32 = 4;
 
 /// A peer must respond within this time to be asked again ahead of other peers.
 const FAST_RESPONSE_MAX: Duration = Duration::from_millis(100);
@@ -36,12 +44,22 @@ const STUCK_AFTER: Duration = Duration::from_secs(1);
 pub(super) struct Requests {
     /// When to choose the next peer to ask.
     check_at: Option<Now>,
-    /// The peer whose response is awaited, and when it was asked.
-    awaited: Option<(NodeId, Now)>,
+    awaited: Option<Awaited>,
     /// The latency of the last response that contained new heights.
     latency: Duration,
     /// The peer asked last, for round-robin selection.
     last_asked: Option<NodeId>,
+}
+
+/// The request whose response this node waits for.
+#[derive(Clone, Copy, Debug)]
+struct Awaited {
+    peer: NodeId,
+    first: u64,
+    asked_at: Now,
+    /// When the request, or the last probe, times out.
+    due_at: Now,
+    is_announced: bool,
 }
 
 /// A response whose heights the engine is accepting.
@@ -64,8 +82,8 @@ impl Requests {
     /// Schedules a request if a peer is ahead, but not before the outstanding request times out.
     pub(super) fn schedule(&mut self, peers: &Peers, view: &View, out: &mut Output) {
         let mut at = view.now + ASK_AFTER;
-        if let Some((_, asked_at)) = self.awaited {
-            at = at.max(asked_at + self.timeout());
+        if let Some(awaited) = self.awaited {
+            at = at.max(awaited.due_at);
         }
         let is_sooner = self.check_at.is_none_or(|set| at < set);
         if is_sooner && peers.matching(|peer| peer.is_ahead(view)).next().is_some() {
@@ -82,16 +100,56 @@ impl Requests {
     /// Requests missing heights from the next peer that is ahead.
     pub(super) fn ask_next_peer(&mut self, peers: &mut Peers, view: &View, out: &mut Output) {
         self.check_at = None;
-        let is_awaiting = self.awaited.is_some_and(|(_, at)| view.now < at + self.timeout());
+        self.probe(peers, view, out);
+        let is_awaiting = self.awaited.is_some_and(|it| view.now < it.due_at);
         if is_apply_backlogged(view) || is_awaiting {
             return self.schedule(peers, view, out);
         }
         let ahead = || peers.matching(|peer| peer.is_ahead(view));
-        let next = ahead().find(|node| self.last_asked.is_none_or(|last| *node > last));
+        let next = match self.last_asked {
+            Some(last) => ahead().find(|node| *node > last),
+            // The groups begin with different peers, to use all their uplinks.
+            None => ahead().nth(view.group as usize % ahead().count().max(1)),
+        };
         match next.or_else(|| ahead().next()) {
             Some(target) => self.ask(target, peers, view, out),
             None => self.stop_waiting(),
         }
+    }
+
+    /// Prolongs the wait for an announced response that is overdue, and asks whether it is lost.
+    fn probe(&mut self, peers: &mut Peers, view: &View, out: &mut Output) {
+        let due_at = view.now + self.timeout();
+        if let Some(awaited) = &mut self.awaited
+            && awaited.is_announced
+            && (awaited.due_at..awaited.asked_at + ANNOUNCED_WAIT_MAX).contains(&view.now)
+            && peers.is_alive(awaited.peer)
+        {
+            awaited.due_at = due_at;
+            peers.entry(awaited.peer).last_wait = awaited.asked_at..view.now;
+            let probe = message::delivery(&view.chain, awaited.first, Delivery::Probe);
+            send::urgent(vec![awaited.peer], probe, out);
+        }
+    }
+
+    /// Heeds a notice, unless its sender has recently wasted time.
+    pub(super) fn on_notice(&mut self, from: NodeId, first: u64, peers: &Peers, view: &View) {
+        let Some(wait) = peers.get(from).map(|peer| &peer.last_wait) else { return };
+        let wasted = (wait.end - wait.start).saturating_sub(self.latency * SLOWNESS_MAX);
+        if let Some(awaited) = self.awaited_from(from, first) {
+            awaited.is_announced |= view.now >= wait.end + wasted * send::DEBT_FACTOR;
+        }
+    }
+
+    /// Stops prolonging the wait for a response that should have arrived before a probe's reply.
+    pub(super) fn on_loss(&mut self, from: NodeId, first: u64) {
+        if let Some(awaited) = self.awaited_from(from, first) {
+            awaited.is_announced = false;
+        }
+    }
+
+    fn awaited_from(&mut self, peer: NodeId, first: u64) -> Option<&mut Awaited> {
+        self.awaited.as_mut().filter(|it| (it.peer, it.first) == (peer, first))
     }
 
     /// Stops waiting for the outstanding request, so that the next one is not delayed.
@@ -109,7 +167,7 @@ impl Requests {
         view: &View,
     ) -> Option<Response> {
         let asked_at = peers.get_mut(from)?.asked_at.take()?;
-        self.awaited.take_if(|(target, _)| *target == from);
+        self.awaited.take_if(|it| it.peer == from);
         Some(Response {
             from,
             latency: view.now - asked_at,
@@ -144,10 +202,11 @@ impl Requests {
     }
 
     fn ask(&mut self, target: NodeId, peers: &mut Peers, view: &View, out: &mut Output) {
-        self.awaited = Some((target, view.now));
         self.last_asked = Some(target);
         peers.entry(target).asked_at = Some(view.now);
         let first = if view.is_state_lost { SNAPSHOT } else { view.next() };
+        let (asked_at, due_at) = (view.now, view.now + self.timeout());
+        self.awaited = Some(Awaited { peer: target, first, asked_at, due_at, is_announced: false });
         send::urgent(vec![target], message::ask(&view.chain, first), out);
         self.schedule(peers, view, out);
     }

@@ -13,7 +13,7 @@ use crate::engine::gate::Gate;
 use crate::engine::send;
 use crate::engine::tickets::Tickets;
 use crate::engine::view::View;
-use crate::message::{self, HEIGHTS_BYTES, HEIGHTS_MAX, body_parts};
+use crate::message::{self, Delivery, HEIGHTS_BYTES, HEIGHTS_MAX, body_parts};
 
 /// Minimum interval for resending the last height to a peer. Each response copies the batch, and an
 /// honest peer waits longer than this before it retries.
@@ -35,7 +35,18 @@ impl Server {
         view.congested.contains(&to) || self.responses.get(&to).is_some_and(is_same)
     }
 
-    pub(super) fn sending(&mut self, to: NodeId, first: u64, bytes: usize, view: &View) {
+    /// Records a response of this size, and sends a notice ahead of a large one.
+    pub(super) fn sending(
+        &mut self,
+        to: NodeId,
+        first: u64,
+        bytes: usize,
+        view: &View,
+        out: &mut Output,
+    ) {
+        if bytes >= send::NOTICE_FROM_BYTES {
+            send::urgent(vec![to], message::delivery(&view.chain, first, Delivery::Notice), out);
+        }
         self.responses.retain(|_, (_, due)| view.now < *due);
         self.responses.insert(to, (first, view.now + send::transfer_time(bytes)));
     }
@@ -80,11 +91,17 @@ impl Server {
             count += 1;
         }
         if count > 0 {
-            self.sending(to, entries[0].0.index, bytes.min(HEIGHTS_BYTES), view);
+            self.sending(to, entries[0].0.index, bytes.min(HEIGHTS_BYTES), view, out);
             let heights = entries.iter().take(count);
             let heights = heights.map(|(entry, proof)| (&entry.head, proof, &entry.body));
             send::large(vec![to], message::heights(&view.chain, heights), out);
         }
+    }
+}
+
+pub(super) fn reply_to_probe(to: NodeId, first: u64, view: &View, out: &mut Output) {
+    if !view.congested.contains(&to) {
+        send::large(vec![to], message::delivery(&view.chain, first, Delivery::Reply), out);
     }
 }
 

@@ -9,12 +9,12 @@ use quorate_storage::{Body, Record};
 
 use super::candidates::Candidate;
 use super::state::Consensus;
-use super::transit::NOTICE_FROM_BYTES;
 use super::validity::extends_chain;
 use crate::calls::Calls;
 use crate::engine::decision::Decision;
 use crate::engine::evidence::EvidenceStore;
 use crate::engine::gate::Gate;
+use crate::engine::send::NOTICE_FROM_BYTES;
 use crate::engine::tickets::Tickets;
 use crate::engine::view::View;
 use crate::keys::Keys;

@@ -19,16 +19,10 @@ use quorate_driver_api::{Now, Output};
 use quorate_replicator::{LogTime, NodeId};
 
 use crate::config::Timing;
-use crate::engine::send::{self, transfer_time};
+use crate::engine::send::{self, DEBT_FACTOR, transfer_time};
 use crate::engine::view::View;
 use crate::message;
 use crate::tendermint::Proposed;
-
-/// A proposer sends a notice ahead of a batch of at least this size.
-pub(super) const NOTICE_FROM_BYTES: usize = 16 << 10;
-
-/// A debt takes this many times its length to expire.
-const DEBT_FACTOR: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Transit {
@@ -194,6 +188,6 @@ mod tests {
     #[test]
     fn only_a_proposer_above_the_minimum_rate_is_awaited_for_ever() {
         assert_eq!(seconds_waited(1 << 20), 100);
-        assert!(seconds_waited(NOTICE_FROM_BYTES) < 20);
+        assert!(seconds_waited(send::NOTICE_FROM_BYTES) < 20);
     }
 }
