@@ -322,6 +322,8 @@ mod tests {
         journal: Vec<Bytes>,
         /// The votes sent, as `(is_precommit, round, value)`.
         votes: Vec<(bool, u32, Option<ValueId>)>,
+        /// The last relayed value, and the validators that need no copy of its batch.
+        relayed: Option<(ValueId, Vec<u64>)>,
     }
 
     impl Node {
@@ -336,7 +338,7 @@ mod tests {
             let mut height = Tendermint::new(params(&validators), &timing);
             height.start(&mut keys, &mut actions);
             let (journal, votes) = (Vec::new(), Vec::new());
-            let mut node = Self { chain, validators, keys, height, journal, votes };
+            let mut node = Self { chain, validators, keys, height, journal, votes, relayed: None };
             node.perform(actions);
             node
         }
@@ -366,6 +368,7 @@ mod tests {
                             vote.map(|(is_precommit, _, round, it)| (is_precommit, round, it));
                         self.votes.extend(vote);
                     }
+                    Action::Relay(_, value, holders) => self.relayed = Some((value, holders)),
                     Action::Fault(reason) => panic!("{reason}"),
                     _ => {}
                 }
@@ -460,6 +463,9 @@ mod tests {
         assert_eq!(node.votes.last(), Some(&(true, 1, Some(VALUE))), "it has locked itself");
         node.receive_votes((true, 1, None));
         node.timeout(core::Timeout::precommit(round(1)));
+        let (value, mut holders) = node.relayed.take().unwrap();
+        holders.sort_unstable();
+        assert_eq!((value, holders), (VALUE, vec![1, 2, 4]), "only node 3 may lack the batch");
 
         // The next proposer has seen only the polka of round 0.
         node.receive_polka();
