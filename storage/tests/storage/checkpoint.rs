@@ -625,6 +625,35 @@ fn a_power_cut_at_any_operation_of_a_compaction_leaves_the_checkpoint() {
     }
 }
 
+#[test]
+fn shrinking_leaves_pins_readable_and_survives_a_power_cut_at_any_operation() {
+    let source = SimDisk::new(1);
+    let store = sparse(&source);
+    for value in [Some(Bytes::from(vec![7; 3 << 20])), None] {
+        let is_full = value.is_some();
+        store
+            .write(CheckpointWrite { machine_pairs: vec![(key(100), value)], ..write(1) })
+            .unwrap();
+        assert!(!store.shrink(&|| !is_full).unwrap(), "it is in use, or abandoned");
+    }
+    for cut in 0.. {
+        let disk = source.fork(Keep::All);
+        let store = open(&sim(&disk)).unwrap();
+        let pin = store.pin().unwrap().unwrap();
+        disk.cut_at(disk.ops() + cut);
+        let is_done = store.shrink(&|| false).is_ok() && store.write(write(2)).is_ok();
+        assert!(!is_done || machine(&pin) == model(1));
+        drop((pin, store));
+        disk.reboot(Keep::Random);
+        let mut store = open(&sim(&disk)).unwrap_or_else(|error| panic!("cut at {cut}: {error}"));
+        let index = if is_done { 2 } else { store.latest().unwrap().index };
+        check(&mut store, index);
+        if is_done {
+            return assert!(cut > 5 && file_bytes(&disk) < file_bytes(&source) / 2);
+        }
+    }
+}
+
 /// Simulates a node that stopped with a checkpoint at index 1 and a staged snapshot at index 4.
 fn staged(disk: &SimDisk) {
     let store = open(&sim(disk)).unwrap();
