@@ -385,6 +385,10 @@ impl<C: Responders> HostCore<C> {
     /// Applies decided, durable batches until `frames_left` is used up. Returns whether any batch
     /// was applied.
     fn deliver(&mut self, now: Now, frames_left: &mut usize, effects: &mut Effects<C>) -> bool {
+        if self.jobs.has_applied && !self.jobs.applies {
+            // The job may have stopped at a boundary, which the next batch would pass.
+            self.checkpoint(now, effects);
+        }
         let mut applied = false;
         while *frames_left > 0
             && self.can_advance()

@@ -77,6 +77,14 @@ impl StateMachine for Journal {
         }
     }
 
+    fn has_slow_batches(&self) -> bool {
+        true
+    }
+
+    fn reserve(&self, frames: &[Frame], _: LogTime) -> Option<Box<dyn std::fmt::Debug + Send>> {
+        frames.iter().any(|it| it.payload.starts_with(b"slow")).then(|| Box::new(()) as _)
+    }
+
     fn next_deadline(&self) -> Option<LogTime> {
         self.deadline
     }

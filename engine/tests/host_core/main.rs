@@ -4,6 +4,7 @@ mod epochs;
 mod exactly_once;
 mod halts;
 mod harness;
+mod jobs;
 mod order;
 mod oversized;
 mod reads;
