@@ -185,6 +185,12 @@ pub(crate) struct CheckedMachine {
     pub(crate) checker: Checker,
 }
 
+impl CheckedMachine {
+    fn has_types(&self) -> bool {
+        !self.state.types().is_empty()
+    }
+}
+
 #[deny(clippy::missing_trait_methods)]
 impl StateMachine for CheckedMachine {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
@@ -244,11 +250,13 @@ impl StateMachine for CheckedMachine {
     }
 
     fn has_slow_batches(&self) -> bool {
-        self.machine.has_slow_batches()
+        self.machine.has_slow_batches() || self.has_types()
     }
 
     fn reserve(&self, frames: &[Frame], at: LogTime) -> Option<Box<dyn std::fmt::Debug + Send>> {
-        self.machine.reserve(frames, at)
+        // A real node decides by the time that earlier commands have taken.
+        let is_drawn = at.as_ms().is_multiple_of(3) && self.has_types();
+        self.machine.reserve(frames, at).or_else(|| is_drawn.then(|| Box::new(()) as _))
     }
 
     fn check_timeline(&self, timeline: &quorate_replicator::Timeline) -> Result<(), String> {

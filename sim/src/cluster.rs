@@ -212,9 +212,11 @@ impl<'t> Cluster<'t> {
     ) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let Group { opens, swarm, votes, crash, term_of } = subject.draw(&mut rng);
+        let runs_jobs = load.runs_jobs();
         let Load { workload, register, checker, short } = load;
         let mut swarm = if short.is_some() { swarm } else { swarm.sized(seed) };
         (swarm.settings.register, swarm.settings.workload) = (register, workload);
+        swarm.settings.runs_jobs = runs_jobs;
         let forms = workload == Workload::Forming && votes.is_none();
         let forming = forms.then(|| Forming::draw(&mut swarm, &mut rng));
         let ids: Vec<_> = (1..).take(swarm.nodes).map(NodeId::new).collect();

@@ -38,4 +38,9 @@ impl Load {
         let checker = Checker::new(Service::new(workload, seed));
         Self { workload, register, checker, short: None }
     }
+
+    /// The short runs of an application's type have no jobs, which would change its recorded seeds.
+    pub(crate) fn runs_jobs(&self) -> bool {
+        self.workload.has_jobs() || self.workload == Workload::Types && self.short.is_none()
+    }
 }

@@ -92,6 +92,8 @@ pub(crate) struct Settings {
     pub(crate) forward: bool,
     pub(crate) register: Register,
     pub(crate) workload: Workload,
+    /// Whether jobs apply batches: all, or those that are drawn as slow.
+    pub(crate) runs_jobs: bool,
 }
 
 impl Settings {
@@ -291,7 +293,7 @@ impl Node {
         core_config.sessions.unsettled_max = settings.unsettled_max;
         core_config.sessions.reply_bytes_max = settings.reply_bytes_max;
         let mut core = HostCore::open(core_config, driver, config, start, now)?;
-        if settings.workload.has_jobs() {
+        if settings.runs_jobs {
             core.enable_jobs();
         }
         let reader = log.reader();

@@ -197,6 +197,7 @@ struct Scenario<'a> {
 
 impl<'a> Scenario<'a> {
     fn new(seed: u64, plan: Plan, load: Load, trace: &'a mut dyn FnMut(&str)) -> Self {
+        let runs_jobs = load.runs_jobs();
         let Load { workload, register, checker, short } = load;
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut settings = Settings {
@@ -210,6 +211,7 @@ impl<'a> Scenario<'a> {
             frames_in_flight_max: [64, 1 << 16][rng.usize(..2)],
             log: LogConfig::small(),
             forward: true,
+            runs_jobs,
             register,
             workload,
         };

@@ -186,6 +186,7 @@ impl Swarm {
             forward: rng.u8(..10) > 0,
             register: |builder| builder,
             workload: Workload::Keys,
+            runs_jobs: false,
         };
         // A list that exceeds the session limit is refused whole, so only large sessions use lists.
         let list_max = if bulk {
