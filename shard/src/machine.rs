@@ -1,6 +1,7 @@
 //! The state machine: frames in, answers out.
 
 pub(crate) mod guards;
+mod repack;
 mod slow_commands;
 mod slow_work;
 
@@ -145,6 +146,7 @@ impl ShardMachine {
             self.apply_fences(batch.log_time, outcomes);
         }
         self.world.set_bytes(self.core.bytes, self.core.limits.state_bytes_max);
+        self.core.peak_bytes = self.core.peak_bytes.max(self.core.bytes);
         self.world.last_batch.set(batch.log_time);
         if !self.extensions.types.0.is_empty() {
             self.world
@@ -540,6 +542,9 @@ impl StateMachine for ShardMachine {
     }
 
     fn begin_checkpoint(&mut self) -> CheckpointPairs {
+        if self.needs_repack() {
+            self.repack();
+        }
         let journal = self.core.journal.take();
         if let Some(cooling) = &self.world.cooling {
             cooling.set_generation(self.core.journal.generation());
@@ -618,7 +623,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn checkpoint_may_block(&self) -> bool {
-        self.core.types.has_changed_values()
+        self.core.types.has_changed_values() || self.needs_repack()
     }
 }
 

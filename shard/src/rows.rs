@@ -74,6 +74,11 @@ impl Rows {
         cell
     }
 
+    /// Visits each row. Its key must not change.
+    pub(crate) fn for_each(&mut self, visit: &mut dyn FnMut(&mut Row)) {
+        self.root.for_each(visit);
+    }
+
     /// Returns the rows in a range, or `None` if there are none.
     pub(crate) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Option<Range<'_>> {
         let (front, back) = (self.root.first_cells(from)?, self.root.last_cells(to)?);

@@ -210,6 +210,11 @@ impl State {
         })
     }
 
+    /// Visits the rows that are in memory. Their keys must not change.
+    pub(crate) fn for_each_row(&mut self, visit: &mut dyn FnMut(&mut Row)) {
+        self.tables.iter_mut().for_each(|(_, rows)| rows.for_each(visit));
+    }
+
     pub(crate) fn rows(&self, table: u8) -> Option<&Rows> {
         let found = self.tables.iter().find(|(number, _)| *number == table);
         if found.is_none() {

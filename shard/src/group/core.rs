@@ -23,6 +23,8 @@ pub(crate) struct Core {
     pub(crate) deadlines: BTreeSet<Deadline>,
     /// Total bytes charged for all shards.
     pub(crate) bytes: u64,
+    /// The most that `bytes` has been since the rows were loaded or repacked.
+    pub(crate) peak_bytes: u64,
     /// The share of `bytes` held by change lists.
     pub(crate) histories: Histories,
     /// The changes that only this node keeps. They are not part of `bytes`.
@@ -49,6 +51,7 @@ impl Core {
             journal: Journal::new(),
             deadlines: BTreeSet::new(),
             bytes: 0,
+            peak_bytes: 0,
             histories: Histories::default(),
             retention: Retention::default(),
             reply_budget: 0,

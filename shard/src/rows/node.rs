@@ -57,6 +57,15 @@ impl Node {
             Self::Branch(Box::new(Branch { separators: Sorted::new(vec![separator]), children }));
     }
 
+    pub(super) fn for_each(&mut self, visit: &mut dyn FnMut(&mut Row)) {
+        match self {
+            Self::Leaf(cells) => {
+                (0..cells.items().len()).for_each(|it| visit(&mut cells.item_mut(it).row))
+            }
+            Self::Branch(branch) => branch.children.iter_mut().for_each(|it| it.for_each(visit)),
+        }
+    }
+
     /// Returns the number of rows or children.
     fn len(&self) -> usize {
         match self {

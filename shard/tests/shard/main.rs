@@ -14,6 +14,7 @@ mod moves;
 mod operations;
 mod pages;
 mod removal;
+mod repack;
 mod restore;
 mod rules;
 mod support;
