@@ -87,6 +87,8 @@ pub enum ProblemKind {
     FieldsDropped,
     /// A single node has applied the commands of another build again.
     CommandsReapplied,
+    /// The node cannot give back the unused space in a checkpoint.
+    ShrinkFailing,
 }
 
 impl ProblemKind {
@@ -132,6 +134,7 @@ impl ProblemKind {
         Self::RoundsTooSlow,
         Self::FieldsDropped,
         Self::CommandsReapplied,
+        Self::ShrinkFailing,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -177,6 +180,7 @@ impl ProblemKind {
             Self::RoundsTooSlow => "rounds_too_slow",
             Self::FieldsDropped => "fields_dropped",
             Self::CommandsReapplied => "commands_reapplied",
+            Self::ShrinkFailing => "shrink_failing",
         }
     }
 
@@ -284,6 +288,9 @@ impl ProblemKind {
             }
             Self::PruneFailing => {
                 "The location grows until a prune succeeds. Check it with `quorate backup verify`."
+            }
+            Self::ShrinkFailing => {
+                "Check the disk, or enlarge the volume. The next checkpoint tries again."
             }
             Self::ColdStoreFailing => {
                 "The node needs more memory meanwhile. Check the disk, or enlarge the volume."

@@ -116,6 +116,11 @@ impl Problems {
             }),
             sessions(status),
             disk(&metrics),
+            metrics
+                .shrink_failures
+                .values()
+                .next()
+                .map(|it| (ProblemKind::ShrinkFailing, it.clone())),
             damage(&metrics),
             metrics.damage.failure.clone().map(|it| (ProblemKind::ScrubFailing, it)),
             subscriptions(&metrics),

@@ -111,6 +111,13 @@ groups:
           summary: "The program of {{ $labels.job }} has replayed the commands of another build."
           description: "A changed rule has changed their results. The status names a copy."
 
+      - alert: QuorateShrinkFailing
+        expr: quorate_problem{kind="shrink_failing"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot give back the unused space in a checkpoint."
+          description: "Check the disk, or enlarge the volume."
+
       - alert: QuorateValidatorEquivocated
         expr: max by (job) (quorate_problem{kind="validator_equivocated"}) == 1
         for: 1m

@@ -203,10 +203,10 @@ pub(crate) fn start(
     let mut writer = None;
     if keeps_checkpoints {
         checkpoints.extend(stores.iter().map(Arc::downgrade));
-        let (inbox, deadline) = (Arc::clone(&inbox), close_deadline.clone());
+        let (shared, deadline) = (Arc::clone(&shared), close_deadline.clone());
         let snapshots = snapshots.clone();
         let started =
-            workers::checkpoints(stores, has_databases, snapshots, reader, inbox, deadline, keep);
+            workers::checkpoints(stores, has_databases, snapshots, reader, shared, deadline, keep);
         writer = Some(started.map_err(thread_failed)?);
     }
     let inspectors: Vec<_> = slots.iter().map(|slot| slot.core.inspector()).collect();

@@ -21,6 +21,7 @@ use quorate_storage::{
 use crate::carried::Carried;
 use crate::command::{Command, ForGroup};
 use crate::inbox::Inbox;
+use crate::shared::Shared;
 use crate::snapshots::Snapshots;
 
 /// The initial delay before retrying a checkpoint on a full disk. It doubles after each attempt,
@@ -120,7 +121,7 @@ pub(crate) fn checkpoints(
     has_databases: bool,
     snapshots: Option<Arc<Snapshots>>,
     reader: LogReader,
-    inbox: Arc<Inbox<Command>>,
+    shared: Arc<Shared>,
     deadline: CloseDeadline,
     keep: Keep,
 ) -> std::io::Result<Worker<CheckpointWork>> {
@@ -130,14 +131,14 @@ pub(crate) fn checkpoints(
         has_databases,
         snapshots,
         reader,
-        inbox,
+        shared,
         deadline,
         waiting,
         carried: BTreeMap::new(),
         keep,
         unkept: BTreeSet::new(),
     };
-    if checkpoints.inbox.is_lockstep() {
+    if checkpoints.shared.inbox.is_lockstep() {
         return Ok(Worker::Inline(Box::new(move |job| checkpoints.take(job))));
     }
     Worker::start("quorate-checkpoint", |jobs| checkpoints.work(&jobs))
@@ -149,7 +150,7 @@ struct Checkpoints {
     has_databases: bool,
     snapshots: Option<Arc<Snapshots>>,
     reader: LogReader,
-    inbox: Arc<Inbox<Command>>,
+    shared: Arc<Shared>,
     deadline: CloseDeadline,
     /// Checkpoints that wait for disk space or have met damage, by group. These groups keep running
     /// but cannot trim their logs. Later jobs are not blocked, because they may free space.
@@ -323,18 +324,27 @@ impl Checkpoints {
             Ok(false) => drop(self.waiting.insert(group, write)),
             Ok(true) => {
                 self.report(group, ForGroup::Checkpointed(index, Ok(())));
-                if let Err(error) = contained(|| store.shrink(&is_abandoned)) {
-                    tracing::warn!(
-                        "g{group} keeps unused space until its next checkpoint: {error}"
-                    );
-                }
+                let failure = contained(|| store.shrink(&is_abandoned)).err();
+                self.report_shrink(group, failure);
             }
             Err(cause) => self.report(group, ForGroup::Checkpointed(index, Err(cause))),
         }
     }
 
+    fn report_shrink(&self, group: usize, failure: Option<String>) {
+        let group = GroupId::new(u32::try_from(group).expect("a group index fits in u32"));
+        let failure =
+            failure.map(|it| format!("the checkpoint of {group} keeps unused space: {it}"));
+        let failure = failure.inspect(|it| tracing::warn!("{it}"));
+        let failures = &mut self.shared.status_cache().metrics.shrink_failures;
+        match failure {
+            Some(failure) => failures.insert(group, failure),
+            None => failures.remove(&group),
+        };
+    }
+
     fn report(&self, group: usize, done: ForGroup) {
-        self.inbox.report_to_thread(Command::Group(group, done));
+        self.shared.inbox.report_to_thread(Command::Group(group, done));
     }
 }
 

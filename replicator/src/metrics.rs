@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use crate::{Histogram, NodeId};
+use crate::{GroupId, Histogram, NodeId};
 
 /// The measurements of a node. Counters and histograms begin when the node starts.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +45,8 @@ pub struct Metrics {
     pub commands_reapplied: Option<String>,
     /// Why the node cannot copy a checkpoint whose fields the program drops.
     pub checkpoint_copy_failure: Option<String>,
+    /// Why the node could not give back the unused space in a group's last checkpoint.
+    pub shrink_failures: BTreeMap<GroupId, String>,
     /// Each group, in the order of their ids.
     pub groups: Vec<GroupMetrics>,
     /// Each peer that has sent a message since the start.
