@@ -451,7 +451,7 @@ mod tests {
                 false,
                 None,
                 log.reader(),
-                inbox,
+                Arc::new(Shared::new(inbox, Vec::new(), 1)),
                 CloseDeadline::default(),
                 Box::new(|_, _| Ok(())),
             )

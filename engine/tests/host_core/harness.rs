@@ -77,6 +77,10 @@ impl StateMachine for Journal {
         }
     }
 
+    fn may_block(&self) -> bool {
+        false
+    }
+
     fn has_slow_batches(&self) -> bool {
         true
     }
