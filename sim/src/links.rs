@@ -190,6 +190,7 @@ async fn measure(plan: Plan, seed: u64, hub: &MemoryHub, sites: &mut [Site]) -> 
         writers.push(Writer::open(&sites[0], number).await?);
     }
     shape(plan, sites);
+    let terms_before = raft_terms(&sites[0]);
     let mut absent = (plan.case == Case::Returning).then(|| sites[1].node.status().node);
     if let Some(node) = absent {
         hub.disconnect(node);
@@ -233,6 +234,9 @@ async fn measure(plan: Plan, seed: u64, hub: &MemoryHub, sites: &mut [Site]) -> 
     }
     // Repeated messages may still be queued.
     sleep(Duration::from_secs(10)).await;
+    if !plan.has_faults() && raft_terms(&sites[0]) != terms_before {
+        return violation(format!("an election without a fault, for {plan:?}"));
+    }
     let sent = sites.iter().map(|site| site.uplink.state().sent_bytes).sum::<usize>() as f64;
     let forwards = entries.iter().filter(|(_, entry)| *entry > 0).count();
     let hops = (sites.len() - 1) as f64 + forwards as f64 / f64::from(plan.writers);
@@ -242,6 +246,11 @@ async fn measure(plan: Plan, seed: u64, hub: &MemoryHub, sites: &mut [Site]) -> 
         took,
         waited,
     })
+}
+
+fn raft_terms(site: &Site) -> Option<u64> {
+    let status = site.node.status();
+    (!status.members_may_lie()).then(|| status.groups.iter().map(|it| it.term).sum())
 }
 
 /// Gives the links of the proposer the rates of the case.
@@ -266,10 +275,12 @@ fn shape(plan: Plan, sites: &[Site]) {
 impl Measured {
     fn check(&self, plan: Plan, peers: usize) -> Checked {
         let transfer = Duration::from_secs_f64((peers * MB) as f64 / plan.rate as f64);
+        // Beside several large writers, the bound is that of the manual.
+        let transfers = if plan.writers == 1 { 4 } else { 6 };
         let (waited_max, took_max) = match plan.case {
             _ if plan.has_faults() => (WAIT_AMONG_FAULTS, 2 * PATIENCE),
             Case::SlowFollower => (Duration::from_secs(1), Duration::from_secs(5)),
-            _ => (4 * transfer + 8 * plan.delay, 3 * transfer * (plan.bytes() / MB) as u32),
+            _ => (transfers * transfer + 8 * plan.delay, 3 * transfer * (plan.bytes() / MB) as u32),
         };
         // A retry that arrives just after its decision goes through the log once more.
         let late =

@@ -93,15 +93,15 @@ impl Sleep {
         core.resume_heartbeats();
     }
 
-    /// Returns whether the message should wake this node. Every message does, except responses that
-    /// were in flight when the leader fell asleep.
+    /// Returns whether the message should wake this node. Every message does, except those that were
+    /// in flight when the leader fell asleep. A follower that woke alone would start an election.
     pub(crate) fn is_woken_by(&self, core: &Core, message: &CoreMessage) -> bool {
         self.is_asleep()
             && match summarize(message) {
                 Summary::HeartbeatResponse { term } | Summary::Ack { term, .. } => {
                     !core.is_leader() || term != core.term()
                 }
-                Summary::Append { .. } | Summary::Other => true,
+                Summary::Append { .. } | Summary::Other => !core.is_late_without_news(message),
             }
     }
 

@@ -8,7 +8,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{Inflights, ProgressState};
 
 use super::progress::end_needless_probe;
-use super::{APPENDS_IN_FLIGHT, Core};
+use super::{APPENDS_IN_FLIGHT, Core, is_urgent};
 use crate::membership::RaftId;
 
 /// A probe carries its entries only up to this size.
@@ -47,6 +47,14 @@ impl Core {
             APPENDS_IN_FLIGHT
         };
         self.raw.raft.adjust_max_inflight_msgs(follower, messages);
+    }
+
+    /// Returns whether a message of the leader may have waited on a full link, and adds no entry.
+    pub(crate) fn is_late_without_news(&self, message: &Message) -> bool {
+        let last = message.entries.last().map_or(0, |it| it.index).max(message.index);
+        !is_urgent(message)
+            && (Some(message.from), message.term) == (self.leader(), self.term())
+            && last <= self.last_index()
     }
 
     /// Removes the entries of a large probe. The follower gets them once it has accepted the probe.
@@ -119,6 +127,19 @@ mod tests {
 
     use crate::config::RaftConfig;
     use crate::core::fixture::Cluster;
+
+    #[test]
+    fn only_an_append_of_the_leader_within_the_log_has_no_news() {
+        let (mut cluster, mut append) = (Cluster::elected(3), super::Message::default());
+        let follower = cluster.core(2);
+        append.set_msg_type(super::MessageType::MsgAppend);
+        let (term, last) = (follower.term(), follower.last_index());
+        let found = [(1, term, last), (1, term, last + 1), (3, term + 1, last)].map(|sent| {
+            (append.from, append.term, append.index) = sent;
+            follower.is_late_without_news(&append)
+        });
+        assert_eq!(found, [true, false, false]);
+    }
 
     #[test]
     fn heartbeats_add_no_entries_to_a_full_window_or_a_probe_but_reveal_their_loss() {
