@@ -3,11 +3,10 @@
 //! While less than a quarter is left, the budget evicts [stalled](super::stalls) holders.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
 use super::stalls::Transfers;
@@ -26,7 +25,8 @@ pub struct Budget {
     /// With less than this left, the budget is *low*.
     reserve: usize,
     pub(crate) transfers: Transfers,
-    is_evicting: Arc<AtomicBool>,
+    /// The evicting task holds this, and so releases it even if its runtime ends.
+    evictor: Arc<Mutex<()>>,
     owner: Arc<str>,
     tally: Arc<Tally>,
 }
@@ -42,7 +42,7 @@ impl Budget {
             share_max: size.div_ceil(4),
             reserve: size.div_ceil(4),
             transfers: transfers.clone(),
-            is_evicting: Arc::default(),
+            evictor: Arc::default(),
             owner: owner.into(),
             tally: Arc::clone(tally),
         }
@@ -64,8 +64,10 @@ impl Budget {
         }
         let more = Arc::clone(&self.left).try_acquire_many_owned(missing as u32);
         // Evict in a separate task, because the waiting calls of a stalled client are not polled.
-        if (more.is_err() || self.is_low()) && !self.is_evicting.swap(true, SeqCst) {
-            tokio::spawn(self.clone().evict_while_low());
+        if (more.is_err() || self.is_low())
+            && let Some(turn) = self.turn_to_evict()
+        {
+            tokio::spawn(self.clone().evict_while_low(turn));
         }
         let Ok(more) = more else { return false };
         match &mut share.0 {
@@ -103,15 +105,19 @@ impl Budget {
         self.left.available_permits() < self.reserve
     }
 
+    fn turn_to_evict(&self) -> Option<OwnedMutexGuard<()>> {
+        Arc::clone(&self.evictor).try_lock_owned().ok()
+    }
+
     /// Each round may evict twice as many holders as the last.
-    async fn evict_while_low(self) {
+    async fn evict_while_low(self, mut turn: OwnedMutexGuard<()>) {
         let mut evicted = 0;
         loop {
             sleep(EVICTION_PAUSE).await;
-            self.is_evicting.store(false, SeqCst);
-            if !self.is_low() || self.is_evicting.swap(true, SeqCst) {
-                return;
-            }
+            // Release first, or a call could find the budget low just after the check below.
+            drop(turn);
+            let Some(next) = self.is_low().then(|| self.turn_to_evict()).flatten() else { return };
+            turn = next;
             evicted = self.transfers.evict((2 * evicted).max(1));
             if evicted > 0 {
                 self.tally.count_evictions(&self.owner, evicted);
@@ -162,6 +168,19 @@ mod tests {
         assert_eq!(evicted(), [false, true, false, false]);
         assert!(budget.take(4, MINUTE).await.is_none(), "a slow reader keeps its share");
         assert_eq!(evicted(), [false, true, true, true]);
+    }
+
+    #[test]
+    fn eviction_resumes_after_the_runtime_of_its_task_has_ended() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let mut runtime = || builder.enable_time().start_paused(true).build().unwrap();
+        let budget = Budget::common(1, None);
+        runtime().block_on(async { drop(budget.try_take(1)) });
+        assert!(
+            runtime().block_on(async {
+                hold(&budget, Holder::default(), MINUTE * 60).await.is_finished()
+            })
+        );
     }
 
     #[tokio::test(start_paused = true)]

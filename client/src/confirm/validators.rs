@@ -1,7 +1,7 @@
 //! A link to each listed node, and the voting power behind the answers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,12 +29,20 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// since.
 type Linked = BTreeMap<NodeId, Arc<Link>>;
 
+/// Why the client has no link to each of these nodes.
+type Failures = watch::Sender<BTreeMap<NodeId, String>>;
+
+const LISTS_NO_QUORUM: &str = "confirm_answers needs a quorum of the validators in [client.nodes]; \
+                               list all present ones, and restart this client";
+
 #[derive(Debug)]
 pub(crate) struct Validators {
     pub(super) trust: Arc<Trust>,
     pub(super) listed: Vec<NodeId>,
     links: Arc<Links>,
     linked: watch::Sender<Linked>,
+    failures: Failures,
+    outdated: Once,
     _tasks: JoinSet<()>,
 }
 
@@ -42,18 +50,28 @@ impl Validators {
     /// Keeps a link to each node of `links`, until those are closed or this value is dropped.
     pub(crate) fn start(links: &Arc<Links>, trust: &Arc<Trust>) -> Arc<Self> {
         let (linked, mut tasks) = (watch::Sender::<Linked>::default(), JoinSet::new());
+        let failures = Failures::default();
         for node in links.nodes() {
+            let failures = failures.clone();
             let (links, trust, linked) = (Arc::clone(links), Arc::clone(trust), linked.clone());
             tasks.spawn(async move {
                 tokio::select! {
-                    () = stay_linked(node, &links, &trust, &linked) => {}
+                    () = stay_linked(node, &links, &trust, &linked, &failures) => {}
                     () = links.closed() => linked.send_modify(|it| drop(it.remove(&node))),
                 }
             });
         }
         let (listed, links, trust) =
             (links.nodes().collect(), Arc::clone(links), Arc::clone(trust));
-        Arc::new(Self { trust, listed, links, linked, _tasks: tasks })
+        Arc::new(Self {
+            trust,
+            listed,
+            links,
+            linked,
+            failures,
+            outdated: Once::new(),
+            _tasks: tasks,
+        })
     }
 
     /// Runs `work`, and gives it up if the client is closed.
@@ -76,14 +94,15 @@ impl Validators {
             Err(NoLink::Closed)
         } else if !is_ready {
             let reached = names(reached(&self.linked.borrow()));
+            let causes: String =
+                self.failures.borrow().values().flat_map(|it| ["; ", it]).collect();
             Err(NoLink::Unreachable(format!(
-                "too few validators to confirm an answer; the client reaches {reached}"
+                "too few validators to confirm an answer; the client reaches {reached}{causes}"
             )))
         } else if !lists_quorum() {
-            Err(NoLink::Unreachable(
-                "confirm_answers needs a quorum of the validators in [client.nodes]; list all"
-                    .into(),
-            ))
+            // No caller sees the errors of calls in the background, such as the renewals of a lock.
+            self.outdated.call_once(|| tracing::warn!("all calls fail: {LISTS_NO_QUORUM}"));
+            Err(NoLink::Unreachable(LISTS_NO_QUORUM.into()))
         } else {
             Ok(())
         }
@@ -172,17 +191,30 @@ impl Validators {
     }
 }
 
-async fn stay_linked(node: NodeId, links: &Links, trust: &Trust, linked: &watch::Sender<Linked>) {
+async fn stay_linked(
+    node: NodeId,
+    links: &Links,
+    trust: &Trust,
+    linked: &watch::Sender<Linked>,
+    failures: &Failures,
+) {
     let mut backoff = BACKOFF;
     loop {
-        if let Ok(link) = links.open_lasting(node).await {
-            while trust.catch_up(GROUP, &link, LEARN_INTERVAL).await.is_ok() {
+        let failure = match links.open_lasting(node).await {
+            Ok(link) => loop {
+                if let Err(failure) = trust.catch_up(GROUP, &link, LEARN_INTERVAL).await {
+                    // The reason for a close says more than the call that it has ended.
+                    break if link.is_lost() { link.lost().await.to_string() } else { failure };
+                }
+                failures.send_modify(|it| drop(it.remove(&node)));
                 linked.send_modify(|it| drop(it.insert(node, Arc::clone(&link))));
                 if timeout(LEARN_INTERVAL, link.lost()).await.is_err() {
                     backoff.reset();
                 }
-            }
-        }
+            },
+            Err(failure) => failure,
+        };
+        failures.send_modify(|it| drop(it.insert(node, failure)));
         sleep(backoff.jittered(fastrand::f64())).await;
     }
 }
