@@ -1,5 +1,7 @@
 //! Range and RangeStream. Both read pages at one revision, so that no read delays writes for long.
 
+mod overtaken;
+
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
@@ -12,9 +14,6 @@ use crate::messages::{Header, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::respond::Outgoing;
 use crate::tenant::{PAGE_BYTES_MAX, Tenant, WITHIN};
 use crate::wire::Messages;
-
-/// How often a read of the newest revision starts over, because a compaction has overtaken it.
-const RESTARTS_MAX: u32 = 8;
 
 pub(crate) fn translate(request: &RangeRequest) -> Result<Range<'_>, Status> {
     const ORDERS: [SortBy; 5] =
@@ -99,20 +98,19 @@ pub(crate) async fn range(
     tenant: &Tenant,
     request: RangeRequest,
 ) -> Result<(RangeResponse, Share), Status> {
-    let (mut share, mut restarts) = (Share::default(), 0);
+    let mut share = Share::default();
     loop {
-        match gather(tenant, &request, &mut share).await {
+        let is_overtaken = match gather(tenant, &request, &mut share).await {
             Ok(Some(response)) => return Ok((response, share)),
-            // With the largest share, the next attempt cannot run short.
-            Ok(None) => {
-                drop(share);
-                let largest = tenant.account.responses.take(usize::MAX, WITHIN);
-                share = largest.await.ok_or(TOO_MANY_REQUESTS)?;
-            }
-            Err(it) if request.revision <= 0 && COMPACTED.is(&it) && restarts < RESTARTS_MAX => {
-                restarts += 1;
-            }
+            Ok(None) => false,
+            Err(it) if request.revision <= 0 && COMPACTED.is(&it) => true,
             Err(status) => return Err(status),
+        };
+        // With the largest share, the next attempt cannot run short.
+        drop(share);
+        share = tenant.account.responses.take(usize::MAX, WITHIN).await.ok_or(TOO_MANY_REQUESTS)?;
+        if is_overtaken {
+            return Ok((Box::pin(overtaken::read(tenant, &request, &mut share)).await?, share));
         }
     }
 }

@@ -146,3 +146,42 @@ async fn transactions_that_exceed_the_budget_of_one_batch_all_succeed() {
     futures_util::future::try_join_all(calls).await.unwrap();
     assert_eq!(client.range(all()).await.unwrap().kvs[1000].version, 8);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn newest_revision_is_listed_whole_although_compactions_overtake_its_pages() {
+    let (served, client) = Served::start().await;
+    // The writer's gateway has a thread of its own.
+    let (_other, writer) = Served::of(std::sync::Arc::clone(&served.node), &open_config()).await;
+    let mut lists = 0;
+    for key in 10..50 {
+        client.put(&key.to_string(), vec![key; 1 << 20]).await.unwrap();
+    }
+    let (stop, stopped) = tokio::sync::watch::channel(false);
+    let write = async {
+        for turn in (0_u32..).take_while(|_| !*stopped.borrow()) {
+            let both = ["0", "99"].map(|key| put_op(key, turn.to_string()));
+            let revision = writer.txn(both.into()).await.unwrap().header.unwrap().revision;
+            writer
+                .call::<HeaderOnly>("KV/Compact", CompactionRequest { revision, physical: false })
+                .await
+                .unwrap();
+        }
+    };
+    let read = async {
+        while lists < 2 {
+            let RangeResponse { kvs, header, .. } = client.range(all()).await.unwrap();
+            if let [first, large @ .., last] = &kvs[..]
+                && first.key == "0"
+            {
+                assert_eq!(
+                    (&first.value, first.mod_revision),
+                    (&last.value, header.unwrap().revision)
+                );
+                assert!(large.iter().map(|it| it.value[0]).eq(10..50));
+                lists += 1;
+            }
+        }
+        stop.send_replace(true);
+    };
+    tokio::join!(write, read);
+}
