@@ -23,11 +23,8 @@ pub(super) async fn check(source: &mut Source, target: &Target) -> Result<(), Im
         match source.get(&copied.key, copied.modified).await {
             Ok((_, then)) if then.as_ref() == Some(&copied) => witnesses += 1,
             Ok(_) => return Err(ImportError::OtherSource { key: copied.key }),
-            Err(ImportError::Compacted)
-                if present.is_some_and(|it| it.created == copied.created) =>
-            {
-                witnesses += 1
-            }
+            // A later version proves nothing: one application creates its keys alike in any etcd.
+            Err(ImportError::Compacted) if present.as_ref() == Some(&copied) => witnesses += 1,
             Err(ImportError::Compacted) => unknown = Some(copied.key),
             Err(error) => return Err(error),
         }
@@ -41,9 +38,11 @@ pub(super) fn check_successor(
     present: Option<&KeyValue>,
     revision: i64,
 ) -> Result<(), ImportError> {
-    match copied.modified <= revision
-        && present.is_none_or(|it| it.modified > copied.modified || it == copied)
-    {
+    let can_follow = |it: &KeyValue| match it.created == copied.created {
+        true => it == copied || it.modified > copied.modified && it.version > copied.version,
+        false => it.created > copied.modified,
+    };
+    match copied.modified <= revision && present.is_none_or(can_follow) {
         true => Ok(()),
         false => Err(ImportError::OtherSource { key: copied.key.clone() }),
     }

@@ -111,6 +111,7 @@ async fn unfinished_import_is_a_problem_and_takes_no_keys_from_another_source() 
     let ((from, old), (to, new), (wrong, other)) =
         tokio::join!(Served::start(), Served::start(), Served::start());
     old.put("a", "right").await.unwrap();
+    old.put("unchanged", "").await.unwrap();
     finish_beside(&from, &to, old.grant(8)).await.unwrap_err();
     to.until_problem("etcd_import_unfinished", true).await;
     let is_refused =
@@ -120,6 +121,8 @@ async fn unfinished_import_is_a_problem_and_takes_no_keys_from_another_source() 
         other.put("a", "wrong").await.unwrap();
         assert!(is_refused().await, "a source with the same key");
     }
+    other.compact(other.put("a", "wrong").await.unwrap()).await.unwrap();
+    assert!(is_refused().await, "a compacted source that has created the key at the same revision");
     other.delete_all().await.unwrap();
     other.compact(other.put("b", "").await.unwrap()).await.unwrap();
     assert!(is_refused().await, "a compacted source");
