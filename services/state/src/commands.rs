@@ -25,10 +25,12 @@ pub(crate) type Select = fn(&[u8]) -> Option<&[u8]>;
 /// Finds the commands of which an outdated reader would ignore a field.
 struct Check {
     codec: Codec,
-    /// Asks a node whether its program of the type is newer than the reader's.
-    is_outdated: Box<dyn Fn(&ShardKey) -> Asking + Send + Sync>,
+    /// Asks a node whether its program of the type is newer than the reader's. Without that, the
+    /// reader may have dropped the field on purpose, and only logs a warning.
+    is_outdated: Option<Ask>,
 }
 
+type Ask = Box<dyn Fn(&ShardKey) -> Asking + Send + Sync>;
 type Asking = Pin<Box<dyn Future<Output = Result<bool, Error>> + Send>>;
 
 /// A command that the application's `apply` has received.
@@ -56,7 +58,7 @@ pub struct Commands<C> {
     decode: fn(&[u8]) -> Result<C, String>,
     /// Set if the namespace could move.
     place: Option<Place>,
-    /// Set for the commands of a type.
+    /// Ends with a warning.
     check: Option<Check>,
 }
 
@@ -89,7 +91,15 @@ impl<C: DeserializeOwned> Commands<C> {
             let value = Untyped::new(kv.clone(), namespace, T::NAME);
             Box::pin(async move { value.is_newer_than::<T>().await })
         });
-        Self { check: Some(Check { codec: Codec::of::<C>(), is_outdated }), ..self }
+        Self {
+            check: Some(Check { codec: Codec::of::<C>(), is_outdated: Some(is_outdated) }),
+            ..self
+        }
+    }
+
+    /// Logs a warning at the first command of which the reader ignores a field.
+    pub(crate) fn warning(self, codec: Codec) -> Self {
+        Self { check: Some(Check { codec, is_outdated: None }), ..self }
     }
 }
 
@@ -126,9 +136,14 @@ impl<C> Commands<C> {
         let mut checked = Ok(());
         if let (Some(check), Some(next)) = (&self.check, self.batch.front())
             && let Ok(Some(field)) = wire::ignored_field(check.codec, &next.command)
-            && (check.is_outdated)(&next.namespace).await?
         {
-            checked = Err(format!("this program lacks its field `{field}`"));
+            let problem = format!("this program lacks its field `{}`", field.escape_debug());
+            if let Some(is_outdated) = &check.is_outdated {
+                checked = if is_outdated(&next.namespace).await? { Err(problem) } else { Ok(()) };
+            } else {
+                tracing::warn!("the command at {} is read in part: {problem}", next.position);
+                self.check = None;
+            }
         }
         let AppliedCommand { position, namespace, command } =
             self.batch.pop_front().expect("the batch is not empty");

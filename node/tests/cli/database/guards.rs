@@ -276,3 +276,31 @@ async fn abandoned_queries_give_up_their_slots() {
     echo.within(PATIENCE).query(true).await.unwrap();
     node.close().await.unwrap();
 }
+
+#[tokio::test]
+async fn reader_warns_once_of_a_field_that_it_ignores() {
+    #[derive(Serialize, Deserialize)]
+    struct Without {}
+    #[derive(Serialize, Deserialize)]
+    struct With {
+        fee: u8,
+    }
+    let place = TestDir::new();
+    let node = open_echo::<1, With>(config_in(&place.data()), Arc::default()).await.unwrap();
+    let older = node.database::<Echo<1, Without>>(&shard());
+    let mut commands = older.commands(Cursor::beginning()).await.unwrap();
+    let log =
+        tracing_subscriber::fmt().with_writer(std::fs::File::create(place.path("log")).unwrap());
+    let _logging = tracing::subscriber::set_default(log.finish());
+    for (fee, warnings) in [(0, 0), (1, 1), (2, 1)] {
+        node.database::<Echo<1, With>>(&shard())
+            .within(PATIENCE)
+            .propose(With { fee })
+            .await
+            .unwrap();
+        commands.next().await.unwrap();
+        let log = std::fs::read_to_string(place.path("log")).unwrap();
+        assert_eq!(log.matches("`fee`").count(), warnings, "{log}");
+    }
+    node.close().await.unwrap();
+}

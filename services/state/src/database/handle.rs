@@ -234,7 +234,7 @@ impl<D: Database> Handle<D> {
     }
 
     /// Starts the stream of the commands of this handle's namespace after `from`, such as
-    /// [`Cursor::now`].
+    /// [`Cursor::now`]. The stream logs a warning if this program ignores a field with content.
     ///
     /// # Errors
     ///
@@ -262,7 +262,8 @@ impl<D: Database> Handle<D> {
 
     async fn stream(&self, scope: Scope, from: Cursor) -> Result<Commands<D::Command>, Error> {
         let replicator = &**self.link()?.kv.session().replicator();
-        Commands::start(replicator, scope, from, |it| body::<D>(operation_of(it))).await
+        let commands = Commands::start(replicator, scope, from, |it| body::<D>(operation_of(it)));
+        Ok(commands.await?.warning(Codec::of::<D::Command>()))
     }
 
     fn adapter(&self, options: ReadOptions) -> Result<Adapter<'_>, Error> {
