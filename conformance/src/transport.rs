@@ -10,6 +10,7 @@ mod fixture;
 mod lifecycle;
 mod numbered;
 mod recorder;
+mod stranger;
 
 pub use bulk::{
     bulk_body_arrives_whole, bulk_body_without_bytes_is_finished, bulk_refusal_reaches_the_sender,
@@ -27,6 +28,7 @@ pub use lifecycle::{
     closed_transport_refuses_sends, partition_never_duplicates_messages,
     peers_are_listed_and_announced, transport_reconnects_after_a_partition,
 };
+pub use stranger::node_of_another_cluster_is_refused;
 
 crate::cases::cases! {
     /// Runs all cases and returns [`CASES`].
@@ -59,5 +61,6 @@ crate::cases::cases! {
         bulk_resumes_after_interruptions was bulk_cut_at_ten_places_resumes,
         bulk_sender_learns_of_a_closed_transport,
         closed_transport_refuses_sends was a_closed_transport_is_closed,
+        node_of_another_cluster_is_refused,
     }
 }

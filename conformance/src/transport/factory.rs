@@ -26,6 +26,15 @@ pub trait Network: fmt::Debug + Send + Sync {
     /// Restores the link. The transports must reconnect on their own.
     async fn heal(&self, a: NodeId, b: NodeId);
 
+    /// Opens a transport of another cluster, which has the id `id`, and takes this network's node
+    /// `to` for its peer, as after a mistake in an address.
+    ///
+    /// The default returns `None`. That is right only if no setting can lead a stranger here.
+    async fn stranger(&self, id: NodeId, to: NodeId) -> Option<Arc<dyn Transport>> {
+        let _ = (id, to);
+        None
+    }
+
     /// Releases the network's remaining resources. Called after the transports have been closed.
     async fn shutdown(&self);
 }

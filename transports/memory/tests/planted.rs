@@ -32,6 +32,7 @@ enum Fault {
     NeverFinishesBulk,
     LeavesOutChunks,
     HidesTheFailureOfASource,
+    AdmitsStrangers,
 }
 
 use Fault::*;
@@ -56,6 +57,7 @@ const PLANTED: &[(Fault, &[&str])] = &[
     (NeverFinishesBulk, &["a whole body is finished once"]),
     (LeavesOutChunks, &["chunks are whole", "arrives whole"]),
     (HidesTheFailureOfASource, &["a source's error message"]),
+    (AdmitsStrangers, &["another cluster must be refused"]),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,6 +116,10 @@ impl Network for FaultyNetwork {
         if self.fault != NeverReconnects {
             self.hub.restore(a, b);
         }
+    }
+
+    async fn stranger(&self, id: NodeId, _: NodeId) -> Option<Arc<dyn Transport>> {
+        (self.fault == AdmitsStrangers).then(|| self.hub.connect(id) as _)
     }
 
     async fn shutdown(&self) {}

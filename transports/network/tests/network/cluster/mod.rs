@@ -166,6 +166,12 @@ impl Network for RelayedNetwork {
         self.set_open(a, b, true);
     }
 
+    async fn stranger(&self, id: NodeId, to: NodeId) -> Option<Arc<dyn Transport>> {
+        let stranger = Cluster::new(limits()).node(id.number(), 2);
+        stranger.add_peer(to, self.relays.lock().unwrap()[&(id, to)].at.to_string());
+        Some(stranger)
+    }
+
     async fn shutdown(&self) {
         for transport in &self.transports {
             assert_eq!(transport.status().tasks, 0, "tasks of {} are left", transport.local_id());
