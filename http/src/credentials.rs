@@ -4,9 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate::tls::{CertificateInfo, ForeignAuthorities, Identity, Renewals, Subject};
@@ -23,6 +21,13 @@ use crate::ServerError;
 use crate::served::AnyNode;
 use crate::tokens::Tokens;
 
+/// The parts load separately: an expired certificate must not keep a token from being revoked.
+#[derive(Clone, Copy)]
+enum Part {
+    Tls,
+    Tokens,
+}
+
 /// The credentials in use. Open connections and running requests are checked again at each reload.
 #[derive(Default)]
 pub(crate) struct Credentials {
@@ -31,9 +36,9 @@ pub(crate) struct Credentials {
     /// A temporary identity for the time until the node has started. Set only if the node issues
     /// its own TLS certificate.
     provisional: Option<Identity>,
-    renewals: Renewals,
-    /// Whether the last reload of the tokens has failed.
-    has_stale_tokens: AtomicBool,
+    /// For each [`Part`], its files, and why its last reload has failed.
+    renewals: [Renewals; 2],
+    failures: Mutex<[Option<String>; 2]>,
     /// Whether the TLS handshake offers HTTP/2.
     has_http2: bool,
     /// The further TLS settings, if this is the port of the etcd API.
@@ -83,7 +88,10 @@ impl Credentials {
             &etcd.key_file,
             &etcd.client_authority_file,
         ];
-        let renewals = Renewals::of(files.into_iter().filter(|_| http.tls == HttpTls::On));
+        let renewals = [
+            Renewals::of(files.into_iter().filter(|_| http.tls == HttpTls::On)),
+            Renewals::of([&http.tokens_file].into_iter().filter(|it| if_set(it).is_some())),
+        ];
         let sources = Some((http, network));
         let credentials =
             Self { sources, provisional, renewals, has_http2, etcd, ..Self::default() };
@@ -110,31 +118,47 @@ impl Credentials {
     /// Reads the files again. A failure becomes a problem of `node`, until the next success.
     pub(crate) fn reload_and_report(&self, node: Option<&AnyNode>) -> Result<(), ServerError> {
         let reloaded = self.reload();
-        node.into_iter().for_each(|node| report(node, &reloaded));
+        node.into_iter().for_each(|node| self.report(node));
         reloaded
     }
 
-    /// Reads the TLS certificates again whenever their files have changed.
+    /// Reads the TLS certificates and the tokens again whenever their files have changed.
     pub(crate) async fn follow_files(self: Arc<Self>, node: Option<Weak<AnyNode>>) {
-        let renewals = self.renewals.clone();
-        let reload = move || {
-            let reloaded = self.sources.iter().try_for_each(|(http, it)| self.reload_tls(http, it));
-            if let Some(node) = node.as_ref().and_then(Weak::upgrade)
-                && !self.has_stale_tokens.load(Relaxed)
-            {
-                report(&node, &reloaded);
-            }
-            reloaded
+        let follow = |part: Part| {
+            let (credentials, node) = (Arc::clone(&self), node.clone());
+            self.renewals[part as usize].clone().follow("a port", move || {
+                let reloaded = credentials.reload_part(part);
+                node.iter().filter_map(Weak::upgrade).for_each(|node| credentials.report(&node));
+                reloaded
+            })
         };
-        renewals.follow("a port", reload).await;
+        tokio::join!(follow(Part::Tls), follow(Part::Tokens));
     }
 
     fn reload(&self) -> Result<(), ServerError> {
+        let tokens = self.reload_part(Part::Tokens);
+        self.reload_part(Part::Tls).and(tokens)
+    }
+
+    fn reload_part(&self, part: Part) -> Result<(), ServerError> {
         let Some((http, network)) = &self.sources else { return Ok(()) };
-        // An expired certificate must not keep an operator from revoking a token.
-        let tokens = self.reload_tokens(http);
-        self.has_stale_tokens.store(tokens.is_err(), Relaxed);
-        self.reload_tls(http, network).and(tokens)
+        // The lock also keeps a slow reload from undoing a later one.
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let reloaded = match part {
+            Part::Tls => self.reload_tls(http, network),
+            Part::Tokens => self.reload_tokens(http),
+        };
+        failures[part as usize] = reloaded.as_ref().err().map(ToString::to_string);
+        reloaded
+    }
+
+    fn report(&self, node: &AnyNode) {
+        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let message = |failure| format!("the HTTP server cannot reload: {failure}");
+        node.report_problem(
+            ProblemKind::HttpReloadFailed,
+            failures.iter().flatten().next().map(message),
+        );
     }
 
     fn reload_tokens(&self, http: &HttpConfig) -> Result<(), ServerError> {
@@ -207,24 +231,19 @@ impl Credentials {
                     true = changed(&mut identities) => {}
                     else => return,
                 }
-                if let (Err(error), Some(node)) =
+                if let (Err(_), Some(node)) =
                     (credentials.take_identity(), node.as_ref().and_then(Weak::upgrade))
                 {
-                    report(&node, &Err(error));
+                    credentials.report(&node);
                 }
             }
         })
     }
 
     fn take_identity(&self) -> Result<(), ServerError> {
-        let Some((http, network)) = &self.sources else { return Ok(()) };
         let is_outdated = |own: &Identity| matches!(self.with_revocations(own), Cow::Owned(_));
         let has_revoked = self.tls.borrow().as_ref().is_some_and(|(_, own)| is_outdated(own));
-        if has_revoked || self.provisional.is_some() {
-            self.reload_tls(http, network)
-        } else {
-            Ok(())
-        }
+        if has_revoked || self.provisional.is_some() { self.reload_part(Part::Tls) } else { Ok(()) }
     }
 
     /// Returns the TLS side of the server, or `None` if it speaks plain HTTP.
@@ -319,11 +338,6 @@ impl fmt::Debug for Credentials {
             .field("required", &self.are_required())
             .finish_non_exhaustive()
     }
-}
-
-fn report(node: &AnyNode, reloaded: &Result<(), ServerError>) {
-    let message = |error| format!("the HTTP server cannot reload: {error}");
-    node.report_problem(ProblemKind::HttpReloadFailed, reloaded.as_ref().err().map(message));
 }
 
 /// Waits for the next value. Returns `false` if there can be none.

@@ -73,6 +73,7 @@ pub use mount::Mount;
 pub use port::{Connection, Port};
 pub use server::{Listener, Server};
 pub use server_error::ServerError;
+pub use tokens::check_tokens;
 
 /// Makes the Rust example of the manual a doctest.
 #[cfg(doctest)]

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use quorate::{Config, Node};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::connection::Handshake;
 use crate::credentials::Credentials;
@@ -49,6 +50,7 @@ struct Mounted {
     state: ServerState,
     gate: Gate,
     closing: watch::Sender<bool>,
+    _reloads: JoinSet<()>,
 }
 
 impl Mount {
@@ -72,8 +74,12 @@ impl Mount {
         let (closing, is_closing) = watch::channel(false);
         let slots = Slots::new("HTTP", config.http.connections_max as usize);
         let state = ServerState::new(Served::new(node), config.http.clone(), slots, is_closing);
-        let gate = Gate::new(Routers::new(state.clone()), hosts, Arc::new(credentials));
-        Ok(Self(Arc::new(Mounted { state, gate, closing })))
+        let (credentials, mut reloads) = (Arc::new(credentials), JoinSet::new());
+        reloads.spawn(
+            Arc::clone(&credentials).follow_files(Some(Arc::downgrade(&state.served().node))),
+        );
+        let gate = Gate::new(Routers::new(state.clone()), hosts, credentials);
+        Ok(Self(Arc::new(Mounted { state, gate, closing, _reloads: reloads })))
     }
 
     /// Returns the routes, which work under any prefix, and also after this handle is dropped.
@@ -86,7 +92,7 @@ impl Mount {
         Router::new().route("/", handler.clone()).route("/{*path}", handler)
     }
 
-    /// Reads the tokens again. The running requests of a removed token end.
+    /// Reads the tokens now, instead of within seconds. The requests of a removed token end.
     ///
     /// # Errors
     ///

@@ -31,6 +31,12 @@ impl Tokens {
 
     /// Errors name only the line number, because any word of a wrong line may be a secret.
     fn parse(text: &str) -> Result<Self, String> {
+        if text.len() as u64 > FILE_BYTES_MAX {
+            return Err(format!(
+                "the file exceeds the limit of {FILE_BYTES_MAX} bytes; delete unused tokens, or \
+                 give clients certificates"
+            ));
+        }
         let mut tokens = Self::default();
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim))
         {
@@ -80,6 +86,17 @@ impl Tokens {
     }
 }
 
+/// Checks the `text` that is about to be written to the tokens file at `path`.
+///
+/// # Errors
+///
+/// A server would not load it.
+pub fn check_tokens(path: &Path, text: &str) -> Result<(), ServerError> {
+    Tokens::parse(text)
+        .map(drop)
+        .map_err(|problem| ServerError::Tokens { path: path.into(), problem })
+}
+
 impl fmt::Debug for Tokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tokens").field("count", &self.0.len()).finish_non_exhaustive()
@@ -94,9 +111,6 @@ fn read(path: &Path) -> Result<String, String> {
     }
     let mut text = String::new();
     file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| error.to_string())?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes"));
-    }
     Ok(text)
 }
 

@@ -62,6 +62,17 @@ async fn reload_revokes_a_token_on_an_open_connection() {
 }
 
 #[tokio::test]
+async fn token_ends_by_itself_once_it_has_left_its_file() {
+    let served = Served::start().await;
+    write_secret(&served.dir.path().join("tokens"), &format!("new {OTHER_TOKEN}\n"));
+    let mut looks = tokio::time::interval(std::time::Duration::from_millis(100));
+    let began = looks.tick().await;
+    while status_with(&served, &[]).await != 401 {
+        assert!((looks.tick().await - began).as_secs() < 60, "the token still works");
+    }
+}
+
+#[tokio::test]
 async fn errors_in_the_tokens_file_name_the_line_and_no_token() {
     let served = Served::start().await;
     let file = served.dir.path().join("tokens");

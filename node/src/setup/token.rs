@@ -30,8 +30,15 @@ pub(crate) fn run(
             &"it has lines other than `NAME TOKEN`; name the tokens file",
         ));
     }
-    replace_secret(tokens, &format!("{earlier}{name} sha256:{}\n", sha256_hex(token.as_bytes())))?;
+    let text = format!("{earlier}{name} sha256:{}\n", sha256_hex(token.as_bytes()));
+    #[cfg(feature = "http")]
+    quorate_http::check_tokens(tokens, &text)
+        .map_err(|it| Failure::usage(format!("no token is added: {it}")))?;
+    replace_secret(tokens, &text)?;
     print_as(output, || json!({ "name": name, "token": token }), || token.clone())?;
-    eprint_line(&format!("copy {} to each node, and kill -HUP its process\n", tokens.display()));
+    eprint_line(&format!(
+        "copy {} to each node, which loads it within seconds\n",
+        tokens.display()
+    ));
     Ok(Exit::Done)
 }

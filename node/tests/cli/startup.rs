@@ -59,3 +59,13 @@ fn commands_that_run_at_once_lose_no_token_and_no_node() {
     let count = |file, word| fs::read_to_string(place.path(file)).unwrap().matches(word).count();
     assert_eq!([count("tokens", "new"), count("c/cluster.toml", "new:")], [8, 8]);
 }
+
+#[test]
+fn no_token_is_added_to_a_file_that_no_node_would_load() {
+    let place = &TestDir::new();
+    for text in ["#".repeat(65_500), "ann short".into()] {
+        let file = place.write("tokens", &text);
+        let ended = run(place, "certs new-token bob --tokens tokens");
+        assert_eq!((ended.code, &*ended.out, fs::read_to_string(file).unwrap()), (2, "", text));
+    }
+}

@@ -1,4 +1,4 @@
-//! Notices that the files of a TLS identity have changed.
+//! Notices that the files of a TLS identity, or of tokens, have changed.
 //!
 //! It compares their contents, because issuers replace files, links and whole directories.
 
@@ -58,11 +58,11 @@ impl Renewals {
         if is_at_rest && self.loaded.as_ref() != Some(&self.seen) {
             match reload() {
                 Ok(()) => {
-                    tracing::info!("{owner} has loaded its changed TLS certificates");
+                    tracing::info!("{owner} has loaded its changed credentials");
                     self.loaded = Some(self.seen.clone());
                 }
                 Err(error) if self.loaded.take().is_some() => {
-                    tracing::warn!("{owner} keeps its old TLS certificates: {error}");
+                    tracing::warn!("{owner} keeps its old credentials: {error}");
                 }
                 Err(_) => {}
             }
