@@ -39,6 +39,9 @@ pub(crate) fn stored(config: &Config) -> Result<(Option<u64>, AddressBook), Open
     Ok((founding.map_err(|_| note_file::corrupt(FOUNDING))?, book))
 }
 
+/// A start that waits longer for the name server says so.
+const SILENT_LOOKUP_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// A node that knows its id and listens, but has no driver yet.
 #[derive(Debug)]
 pub(crate) struct Forming {
@@ -53,7 +56,10 @@ impl Forming {
     /// empty data directory, it first waits for the founders or for a member.
     pub(crate) async fn open(config: &mut Config) -> Result<Self, NodeError> {
         let mut settings = Settings::of(config)?;
-        settings.fit_listen_address().await;
+        if tokio::time::timeout(SILENT_LOOKUP_MAX, settings.fit_listen_address()).await.is_err() {
+            tracing::warn!("waits for the name server to resolve {:?}", settings.seeds());
+            settings.fit_listen_address().await;
+        }
         let info = match config.node.durability {
             Durability::Disk => quorate_host::data_dir_info(&config.node.data_dir)?,
             Durability::Memory => None,

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 /// The pause after a hint, for the same incarnation. It doubles with each further hint.
-const PAUSE_MIN: Duration = Duration::from_secs(10);
+pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Limits the hints about one peer.

@@ -104,6 +104,6 @@ pub use subject::{CLIENT_NAME_BYTES_MAX, ClientName, Subject, SubjectError};
 pub use transport::NetworkTransport;
 #[doc(hidden)]
 pub use {
-    certificate::sha256_hex, names::has_only_ipv6, renewals::Renewals,
-    revocation::client_revocation, status::Refusals,
+    certificate::sha256_hex, names::need_ipv6, renewals::Renewals, revocation::client_revocation,
+    status::Refusals,
 };

@@ -4,12 +4,13 @@
 //! unless a new one comes soon. An outdated address is harmless, because TLS identifies the other
 //! end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_replicator::join_unordered;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -83,15 +84,36 @@ pub(crate) fn delay(address: &str) -> Option<&'static str> {
     (!is_known).then_some("the name server has not answered for it yet")
 }
 
-/// Returns whether `host:port` is known to have no IPv4 address.
-pub async fn has_only_ipv6(address: &str) -> bool {
-    let found = timeout(START_PATIENCE, lookup(address)).await;
-    matches!(found, Ok(Ok(found)) if found.iter().all(SocketAddr::is_ipv6))
+/// Returns whether a socket needs IPv6 to reach these `host:port`s, or may need it later.
+pub async fn need_ipv6(addresses: &BTreeSet<String>) -> bool {
+    let lookups = addresses.iter().map(|it| timeout(START_PATIENCE, lookup(it)));
+    let found =
+        Vec::from_iter(join_unordered(lookups.collect()).await.into_iter().flatten().flatten());
+    match found.is_empty() {
+        true => !addresses.is_empty() && ipv6_socket_reaches_ipv4(),
+        false => found.iter().any(|of_name| of_name.iter().all(SocketAddr::is_ipv6)),
+    }
+}
+
+fn ipv6_socket_reaches_ipv4() -> bool {
+    // Connecting sends nothing. The port is that of the discard service.
+    let loopback = (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 9);
+    UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).and_then(|it| it.connect(loopback)).is_ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn socket_has_both_families_while_no_name_resolves() {
+        let needs =
+            async |all: &[&str]| need_ipv6(&all.iter().map(|it| (*it).into()).collect()).await;
+        // Without a port, the lookup fails before it asks a name server.
+        assert_eq!(needs(&["late"]).await, ipv6_socket_reaches_ipv4());
+        assert!(!needs(&["late", "127.0.0.1:1"]).await && !needs(&[]).await);
+        assert!(needs(&["[::1]:1", "127.0.0.1:1"]).await);
+    }
 
     #[tokio::test]
     async fn slow_answer_serves_the_next_dials() {
