@@ -30,3 +30,20 @@ fn founder_reports_its_start_to_systemd_before_the_others_run() {
     while receive() != "STOPPING=1\n" {}
     assert_eq!(first.end().0, 0);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn unit_follows_the_link_to_its_directory_and_none_inside() {
+    let place = crate::common::TestDir::new();
+    std::fs::create_dir(place.path("volume")).unwrap();
+    place.write("outside", "");
+    std::os::unix::fs::symlink("volume", place.path("node")).unwrap();
+    std::os::unix::fs::symlink("..", place.path("volume/inside")).unwrap();
+    let unit = include_str!("../../../deploy/systemd/quorate@.service");
+    let line = unit.lines().find_map(|it| it.strip_prefix("ExecStartPre=+/usr/bin/")).unwrap();
+    let line = line.replace("quorate /var/lib/quorate/%i", "-v $(id -u) node");
+    let mut chown = std::process::Command::new("sh");
+    chown.args(["-c", &line]).current_dir(place.path(""));
+    let visited = crate::common::Ended::of(chown).out;
+    assert!(visited.contains("inside") && !visited.contains("outside"), "{visited}");
+}
