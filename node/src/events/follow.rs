@@ -8,11 +8,13 @@ use quorate::events::{
 };
 use quorate::kv::KvReadError;
 use serde_json::json;
+use tokio::sync::watch;
 
 use super::arguments::{EventsFollowArgs, EventsGroupsArgs};
 use super::calls::{Calls, REPEAT, problem};
 use super::lines::{Lines, position};
 use crate::exit::{Exit, Failure};
+use crate::process::signals::{Caught, Signals};
 use crate::terminal::output::{print_as, print_done, text_column};
 use crate::terminal::stderr::eprint_line;
 
@@ -21,6 +23,9 @@ const WAIT: Duration = Duration::from_secs(5);
 
 /// The pause after a node has refused to hold a request.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a member may take to leave its group after a signal. A second signal ends it at once.
+const LEAVE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The result of a poll.
 enum Polled {
@@ -43,11 +48,16 @@ pub(super) async fn follow(
     let mut follower = Follower { calls, lines, left: limit.unwrap_or(u64::MAX) };
     if let Some(group) = &arguments.group {
         let options = GroupOptions::default().filter(filter).start(start).lease(arguments.lease);
+        let mut signal =
+            Signals::terminating().map_err(Failure::service)?.terminate_after(LEAVE_WITHIN);
         let mut consumer = calls.write(calls.store.join(shard, group, options), REPEAT).await?;
-        let result = follower.consume(&mut consumer).await;
+        let result = follower.consume(&mut consumer, &mut signal).await;
         // Without a cluster, leaving would only wait once more. The lease ends in any case.
         if !matches!(&result, Err(Failure { exit: Exit::Service, .. })) {
             drop(calls.write(consumer.leave(), REPEAT).await);
+        }
+        if let Some(caught) = *signal.borrow() {
+            caught.terminate();
         }
         return result;
     }
@@ -86,11 +96,20 @@ struct Follower<'a> {
 }
 
 impl Follower<'_> {
-    async fn consume(&mut self, consumer: &mut Consumer) -> Result<Exit, Failure> {
+    async fn consume(
+        &mut self,
+        consumer: &mut Consumer,
+        signal: &mut watch::Receiver<Option<Caught>>,
+    ) -> Result<Exit, Failure> {
         while self.left > 0 {
             // A member that has crashed keeps its streams until its lease ends.
             let wait = if consumer.is_settled() { self.wait() } else { WAIT };
-            match self.poll(consumer.poll(wait)).await? {
+            let polled = tokio::select! {
+                biased;
+                _ = signal.changed() => break,
+                polled = self.poll(consumer.poll(wait)) => polled?,
+            };
+            match polled {
                 Polled::Batch(batch) if !batch.events.is_empty() => {
                     let printed = self.print(&batch)?;
                     let advice = "the group may get the last events again";

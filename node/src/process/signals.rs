@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 use std::{fs, io, process};
 
 use rustix::process::{Signal, getpid};
 use tokio::signal::unix::{self, SignalKind};
+use tokio::sync::watch;
 
 use crate::exit::{Exit, Failure};
 use crate::nodes::target::Target;
@@ -76,6 +78,19 @@ impl Signals {
             Poll::Pending
         })
         .await
+    }
+
+    /// Reports the next signal, and terminates the process by it `grace` later, even if the command
+    /// is blocked by a full pipe.
+    pub(crate) fn terminate_after(mut self, grace: Duration) -> watch::Receiver<Option<Caught>> {
+        let (report, reported) = watch::channel(None);
+        tokio::spawn(async move {
+            let caught = self.next().await;
+            report.send_replace(Some(caught));
+            let _ = tokio::time::timeout(grace, self.next()).await;
+            caught.terminate()
+        });
+        reported
     }
 
     /// Runs `work`, and drops it if a signal arrives first.

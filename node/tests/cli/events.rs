@@ -63,6 +63,20 @@ fn follower_prints_events_as_they_are_appended() {
 }
 
 #[test]
+fn terminated_follower_leaves_its_group() {
+    let cluster = Cluster::new(1, "local").with_patient_client();
+    let _nodes = cluster.serve_all();
+    let out = cluster.place.path("out");
+    cluster.ok(&arguments("append a one --within 60s"));
+    let follow = cluster.command(&arguments("follow --group g --lease 1h --within 60s"));
+    let follow = Process::spawn_into(File::create(&out).unwrap(), follow);
+    wait_until(|| !fs::read_to_string(&out).unwrap().is_empty());
+    follow.signal(rustix::process::Signal::TERM);
+    follow.end();
+    assert_eq!(cluster.ok(&arguments("groups -o json --within 60s")).json()["members"], 0);
+}
+
+#[test]
 fn typed_events_are_consumed_by_a_group_before_they_are_archived() {
     let place = TestDir::new();
     let run = |words: &str| place.run(&arguments(words));
