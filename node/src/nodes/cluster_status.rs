@@ -13,10 +13,11 @@ pub(crate) const NOT_ASKED: &str = "not asked: it is not in [client.nodes]";
 /// The status of each configured node, or the error from querying it.
 pub(crate) type Statuses = Vec<(NodeId, Result<Status, String>)>;
 
-/// Returns the first group's status from the node with the highest term.
+/// Returns the first group's status from the most advanced node. A new learner knows the term long
+/// before it knows the members.
 pub(crate) fn newest(statuses: &Statuses) -> Option<&GroupStatus> {
     let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
-    known.flat_map(|status| status.groups.first()).max_by_key(|group| group.term)
+    known.flat_map(|status| status.groups.first()).max_by_key(|group| (group.term, group.applied))
 }
 
 /// Returns a hint for a timeout: the health of the serving node, and where to find more.
@@ -39,4 +40,23 @@ pub(crate) fn addresses(client: &Client) -> String {
     let nodes =
         client.nodes().into_iter().map(|(node, at)| format!("{node} at {}", at.escape_debug()));
     format!("addresses: {}", nodes.collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::{Durability, GroupId, Role};
+
+    use super::*;
+
+    #[test]
+    fn learner_that_awaits_its_snapshot_is_not_asked_for_the_members() {
+        let status = |(node, applied)| {
+            let node = NodeId::new(node);
+            let mut status = Status::new(node, "raft", Durability::Disk, Health::Ready);
+            status.groups.push(GroupStatus::new(GroupId::new(0), Role::Follower));
+            status.groups[0].applied = applied;
+            (node, Ok(status))
+        };
+        assert_eq!(newest(&[(1, 9), (4, 0)].map(status).into()).unwrap().applied, 9);
+    }
 }
