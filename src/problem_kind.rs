@@ -296,8 +296,9 @@ impl ProblemKind {
                 "The node needs more memory meanwhile. Check the disk, or enlarge the volume."
             }
             Self::CertificateExpiring => {
-                "Run `quorate certs renew`, copy the files to the node, and send it SIGHUP. To \
-                 replace the authority or a secret, run `quorate certs rotate`."
+                "Run `quorate certs renew`, and copy the files to the node. In a consortium, use \
+                 `quorate init-node --card CARD --again` and `quorate validator install` instead. \
+                 To replace the authority or a secret, run `quorate certs rotate`."
             }
             Self::CertificateReloadFailed | Self::HttpReloadFailed => {
                 "The previous contents stay in use, but the node would not start again. Correct \

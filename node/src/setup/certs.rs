@@ -12,12 +12,17 @@ use crate::cli::{Global, Output};
 use crate::exit::{Exit, Failure};
 use crate::nodes::target::TargetSpec;
 use crate::setup::arguments::RenewArgs;
+use crate::setup::card::Bundle;
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::{Cluster, SHARED_DIRECTORY, lock, read_if_present};
 use crate::setup::init_cluster::check_clients;
 use crate::terminal::output::{print_as, print_done};
+use crate::terminal::stderr::eprint_line;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+const RENEWAL: &str = "; renew it with `quorate certs renew`, or if its key is on a card, with \
+                       `quorate init-node --card CARD --again`";
 
 /// Prints the TLS certificates in `files`, or else those of the configured client or node.
 pub(crate) fn show(global: &Global, files: &[PathBuf]) -> Result<Exit, Failure> {
@@ -59,6 +64,12 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
                     "{} has no {node}; `quorate init-node` creates a new node",
                     authority.display()
                 )));
+            }
+            if Bundle::last(authority, *node)?.is_some() {
+                eprint_line(&format!(
+                    "warning: {node} has its own keys, whereas this makes one here; use `quorate \
+                     init-node --card {node}.card --again` instead\n"
+                ));
             }
             Subject::node(cluster.id, *node)
         }
@@ -196,7 +207,7 @@ fn as_text(file: &str, info: &CertificateInfo, now: SystemTime) -> String {
 
 /// Describes the remaining validity of a TLS certificate.
 pub(crate) fn left(info: &CertificateInfo, now: SystemTime) -> String {
-    let renew = if info.needs_renewal(now) { "; renew it with `quorate certs renew`" } else { "" };
+    let renew = if info.needs_renewal(now) { RENEWAL } else { "" };
     let left = info.left(now);
     if info.not_before > now {
         let wait = info.not_before.duration_since(now).unwrap_or_default();

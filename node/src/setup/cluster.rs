@@ -36,6 +36,7 @@ use serde::Deserialize;
 use crate::exit::Failure;
 use crate::nodes::address::{Address, NodeAt};
 use crate::setup::arguments::QUIC;
+use crate::setup::card::Bundle;
 use crate::setup::founding::{Founding, GENESIS_FILE, QUORUM, read_genesis};
 use crate::terminal::output_file::{self, Access, OutputFile};
 
@@ -235,6 +236,11 @@ impl Cluster {
     /// Returns whether each node of a new cluster gets its keys from the authority.
     pub(crate) fn has_node_directories(&self) -> bool {
         !self.has_secret && self.founding.as_ref().is_none_or(|it| it.cards.is_empty())
+    }
+
+    /// Returns whether the authority in `directory` has answered a card.
+    pub(crate) fn has_bundles(&self, directory: &Path) -> bool {
+        self.nodes.keys().any(|it| directory.join(Bundle::file_name(*it)).exists())
     }
 
     /// Returns whether a single validator founds the cluster with an empty data directory.

@@ -240,12 +240,14 @@ fn answer_card(
         return Err(Failure::usage(format!("{problem}; if both have one owner, pass --again")));
     }
     let genesis = founding::read_genesis(&authority.join(GENESIS_FILE))?;
-    let bundle = Issuer::load(&cluster, authority)?.bundle(&card, &genesis, *validity_days)?;
+    let issuer = Issuer::load(&cluster, authority)?;
+    let bundle = issuer.bundle(&card, &genesis, *validity_days)?;
     if is_known {
         check_earlier_keys(authority, &bundle)?;
     }
     bundle.write(authority)?;
     cluster.write(authority)?;
+    super::rotate::renew_clients(&issuer, authority, *validity_days)?;
     let file = authority.join(Bundle::file_name(node)).display().to_string();
     print_done(
         output,

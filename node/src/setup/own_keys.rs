@@ -26,6 +26,7 @@ use crate::setup::cluster::issuer::create_atomically;
 use crate::setup::cluster::{AUTHORITY_FILE, Cluster, lock, replace, replace_secret};
 use crate::setup::founding::{self, Founding, GENESIS_FILE, KEY_FILE, QUORUM, read_genesis};
 use crate::terminal::output::print_done;
+use crate::terminal::stderr::eprint_line;
 
 /// The client whose key the node names in `node.operators`.
 const OPERATOR: &str = "operator";
@@ -156,7 +157,7 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
         )));
     }
 
-    write_certificates((file, &bundle), &card, (cluster.id, &genesis), into)?;
+    write_certificates((file, &bundle), &card, (cluster.id, &genesis), into, is_first)?;
     cluster.founding = Some(Founding::without_keys(genesis.clone()));
     write_missing_client_configs(&cluster, &card, into)?;
     if is_first {
@@ -181,12 +182,14 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
 }
 
 /// Writes the certificates of a bundle, but only if each matches its private key. That matters most
-/// for the operator's certificate, which determines who may approve changes.
+/// for the operator's certificate, which determines who may approve changes. After the first
+/// bundle, the keys of clients may be elsewhere.
 fn write_certificates(
     (file, bundle): (&Path, &Bundle),
     card: &Card,
     (cluster, genesis): (ClusterId, &Genesis),
     into: &Path,
+    is_first: bool,
 ) -> Result<(), Failure> {
     let of_node = Subject::node(cluster, card.node.node);
     let mut holders = vec![(into.join("node"), of_node, bundle.node_certificate.as_str())];
@@ -195,7 +198,13 @@ fn write_certificates(
         let certificate = bundle.client_certificates.get(name).map_or("", String::as_str);
         holders.push((into.join(name).join("client"), subject, certificate));
     }
-    for (stem, subject, certificate) in &holders {
+    let is_elsewhere = |stem: &Path| {
+        !is_first
+            && stem.ends_with("client")
+            && matches!(stem.with_extension("key").try_exists(), Ok(false))
+    };
+    holders.retain(|(stem, _, certificate)| !(is_elsewhere(stem) && certificate.is_empty()));
+    for (stem, subject, certificate) in holders.iter().filter(|it| !is_elsewhere(&it.0)) {
         let key = read_key(&stem.with_extension("key"))?;
         let problem = match Identity::from_pem(&bundle.authority, certificate, &key) {
             Ok(identity) if identity.subject() == subject => continue,
@@ -208,7 +217,15 @@ fn write_certificates(
             &format_args!("its certificate for {name} does not answer your card: {problem}"),
         ));
     }
-    holders.iter().try_for_each(|(stem, _, certificate)| {
+    holders.iter().try_for_each(|(stem, subject, certificate)| {
+        if is_elsewhere(stem) {
+            let (folder, name) = (stem.with_file_name(""), subject.short_name());
+            fs::create_dir_all(&folder).map_err(|error| Failure::file(&folder, &error))?;
+            eprint_line(&format!(
+                "copy client.pem and {AUTHORITY_FILE} from {} to the key of {name}\n",
+                folder.display()
+            ));
+        }
         replace(&stem.with_file_name(GENESIS_FILE), genesis.to_toml())?;
         replace(&stem.with_file_name(AUTHORITY_FILE), &bundle.authority)?;
         replace(&stem.with_extension("pem"), certificate)
@@ -226,7 +243,10 @@ fn write_missing_client_configs(
 ) -> Result<(), Failure> {
     let own =
         Cluster { nodes: [(card.node.node, card.node.address.clone())].into(), ..cluster.clone() };
-    for name in card.client_requests.keys().filter(|it| !into.join(it).join(CLIENT_FILE).exists()) {
+    let has = |name, file| into.join(name).join(file).exists();
+    for name in
+        card.client_requests.keys().filter(|it| has(*it, "client.key") && !has(*it, CLIENT_FILE))
+    {
         let listed = if name == OPERATOR { &own } else { cluster };
         let text = client_toml(listed, &card.principal(name), name != OPERATOR);
         replace(&into.join(name).join(CLIENT_FILE), text)?;

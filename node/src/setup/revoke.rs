@@ -148,6 +148,23 @@ async fn of_client(
     Ok((sha256_hex(revocation.as_bytes()), revocation))
 }
 
+/// Returns the revocations in `directory` that concern the cluster of the `own` certificate.
+fn recorded(directory: &Path, own: &CertificateInfo) -> Result<Vec<(String, String)>, Failure> {
+    let is_own = Some(Cluster::load(directory)?.id) == own.subject.as_ref().map(Subject::cluster);
+    let mut entries = Vec::new();
+    for (id, name) in revoked::read(directory)?.revoked_keys() {
+        // A key is the same in any cluster, whereas a name may belong to someone else here.
+        if is_own || id != sha256_hex(name.as_bytes()) {
+            entries.push((id.into(), name.into()));
+        } else {
+            eprint_line(&format!(
+                "not repeated, because it concerns the certificates of another cluster: {name}\n"
+            ));
+        }
+    }
+    Ok(entries)
+}
+
 /// Describes the credentials of the revoked client or node that stay valid.
 fn remaining(arguments: &RevokeArgs, keys: &[CertificateInfo]) -> Option<String> {
     Some(
@@ -176,7 +193,12 @@ async fn revoke(
     within: Duration,
 ) -> Result<Vec<(String, String)>, Failure> {
     let own = read(&config.certificate_file)?.swap_remove(0);
-    arguments.authority.iter().try_for_each(|it| check_directory(it, &own))?;
+    // A restored cluster can have another id than the directory that has recorded the revocations.
+    arguments
+        .authority
+        .iter()
+        .filter(|_| !arguments.again)
+        .try_for_each(|it| check_directory(it, &own))?;
     // This fails before anything has changed if the client lacks the right, or the nodes a policy.
     let policies = client.access().policies(within).await;
     let policies = policies.map_err(|error| access::failure(client.kv(), error))?;
@@ -218,9 +240,7 @@ async fn revoke(
     if let Some(name) = &arguments.client {
         entries.push(of_client(client, name, directory, &own, &policies[0]).await?);
     } else if arguments.again {
-        entries.extend(
-            revoked::read(directory)?.revoked_keys().map(|(id, name)| (id.into(), name.into())),
-        );
+        entries.extend(recorded(directory, &own)?);
     }
     // Wait until a key is unused only if a member may depend on it. No member depends on the key of
     // a client, or of a node that is not a member.
@@ -385,5 +405,8 @@ fn read(file: &Path) -> Result<Vec<CertificateInfo>, Failure> {
 /// Names the holder of a key, and when it got the key.
 fn name(key: &CertificateInfo) -> String {
     let name: String = key.common_name.chars().take(100).collect();
-    format!("{name} of {}", humantime::format_rfc3339_seconds(key.not_before))
+    format!(
+        "{name} of {}",
+        humantime::format_rfc3339_seconds(key.not_before.max(SystemTime::UNIX_EPOCH))
+    )
 }

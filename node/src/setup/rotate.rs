@@ -3,7 +3,7 @@
 //! The old keys stay valid beside the new ones, so the operator can distribute these at leisure.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate::builtin::shell_word;
 use serde_json::json;
@@ -53,10 +53,7 @@ pub(crate) fn authority(arguments: &RotateArgs, output: Output) -> Result<Exit, 
     let directory = &arguments.of.authority;
     let _lock = lock(directory);
     let cluster = Cluster::load(directory)?;
-    let entries =
-        fs::read_dir(directory).and_then(|entries| entries.map(|it| Ok(it?.path())).collect());
-    let mut entries: Vec<_> = entries.map_err(|error| Failure::file(directory, &error))?;
-    entries.sort();
+    let (entries, has_bundles) = (entries(directory)?, cluster.has_bundles(directory));
     let issuer = Issuer::load(&cluster, directory)?.rotate(directory)?;
     let mut renewed = Vec::new();
     if cluster.has_secret {
@@ -64,15 +61,19 @@ pub(crate) fn authority(arguments: &RotateArgs, output: Output) -> Result<Exit, 
         renewed.push(directory.join(SECRET_FILE).display().to_string());
     }
     for entry in entries {
-        if issuer.take_over(&entry, arguments.validity_days)? {
+        if has_bundles && issuer.has_previous_client(&entry) {
+            // The other organisations may take days to trust the new authority.
+            issuer.update_trust(&entry)?;
+        } else if issuer.take_over(&entry, arguments.validity_days)? {
             renewed.push(entry.display().to_string());
         }
     }
     let nodes = match cluster.has_secret {
         true => "copy the secret to each node, which needs no restart",
-        false if cluster.nodes.keys().any(|it| directory.join(Bundle::file_name(*it)).exists()) => {
+        false if has_bundles => {
             "let each organisation append authority.pem to those of its node and its clients; \
-             once all have, answer each card with `init-node --again`"
+             once all have, answer each card with `init-node --again`, which also renews the \
+             clients in this directory"
         }
         false => {
             "copy node.pem, node.key and authority.pem to each node, and kill -HUP its process"
@@ -82,7 +83,7 @@ pub(crate) fn authority(arguments: &RotateArgs, output: Output) -> Result<Exit, 
         format!(
             "made a new authority, and renewed {}\n\n1. {nodes}\n2. then give each client its new \
              files; `certs renew` makes those that were not in the directory\n3. {}",
-            renewed.join(", "),
+            if renewed.is_empty() { "nothing yet".into() } else { renewed.join(", ") },
             revocation(directory)
         )
     };
@@ -90,11 +91,38 @@ pub(crate) fn authority(arguments: &RotateArgs, output: Output) -> Result<Exit, 
     Ok(Exit::Done)
 }
 
+fn entries(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let entries =
+        fs::read_dir(directory).and_then(|entries| entries.map(|it| Ok(it?.path())).collect());
+    let mut entries: Vec<_> = entries.map_err(|error| Failure::file(directory, &error))?;
+    entries.sort();
+    Ok(entries)
+}
+
+/// Renews the clients that a rotation has left out. Once a card is answered, the nodes must trust
+/// the new authority.
+pub(super) fn renew_clients(
+    issuer: &Issuer<'_>,
+    directory: &Path,
+    days: u32,
+) -> Result<(), Failure> {
+    for entry in entries(directory)? {
+        if issuer.has_previous_client(&entry) && issuer.take_over(&entry, days)? {
+            eprint_line(&format!("renewed {} with the new authority\n", entry.display()));
+        }
+    }
+    Ok(())
+}
+
 /// Forgets the old authority once it is revoked, and takes it out of the bundles. Clients learn of
 /// no revocation, so they trust it until their organisation installs its bundle again.
 pub(super) fn finish(directory: &Path) -> Result<(), Failure> {
     Issuer::forget_retired(directory)?;
     let cluster = Cluster::load(directory)?;
+    if cluster.has_bundles(directory) {
+        let issuer = Issuer::load(&cluster, directory)?;
+        entries(directory)?.iter().try_for_each(|entry| issuer.update_trust(entry))?;
+    }
     for node in cluster.nodes.keys() {
         let Some(mut bundle) = Bundle::last(directory, *node)? else { continue };
         bundle.authority = Issuer::load(&cluster, directory)?.trusted_by("node");

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use quorate::{Health, Status};
 use rustix::process::Signal;
 
-use self::Step::{Block, Dev, Gateway, Members, Shell, Voters};
+use self::Step::{Block, Dev, Gateway, Members, Row, Shell, Voters};
 use crate::common::installed::skips_without;
 use crate::common::process::{Process, free_addresses, through};
 use crate::common::writer::Observer;
@@ -44,6 +44,8 @@ enum Step {
     Dev(&'static str, usize),
     /// The same with `quorate etcd-gateway`.
     Gateway(&'static str, usize),
+    /// Runs the script for the row of the table in `consortium.md` that begins with these words.
+    Row(&'static str),
     /// Runs a check, or a step that the manual describes in prose.
     Shell(&'static str),
     /// Lists these nodes in the client's file, and waits until they are the members, and ready.
@@ -60,7 +62,7 @@ impl Step {
             Block(heading, index) => calls_curl(blocks()[&(heading, index)]),
             Shell(script) => calls_curl(script),
             Gateway(..) => true,
-            Dev(..) | Members(_) | Voters(_) => false,
+            Dev(..) | Row(_) | Members(_) | Voters(_) => false,
         }
     }
 }
@@ -217,6 +219,27 @@ scenarios! {
         Shell("ssh root@10.0.0.1 systemctl restart quorate@n1"),
         Shell("until grep \"n3's certificate is revoked\" host1/journal; do sleep 1; done"),
     ],
+    consortium_with_rules_renews_rotates_and_is_restored: [
+        Block("Found it", 0),
+        Block("Found it", 1),
+        Block("The first rules", 0),
+        Shell("quorate --connect host2/state/n2/client/client.toml kv put app/greeting hello world"),
+        Row("add a client"),
+        Row("renew the TLS certificates"),
+        Row("replace the authority"),
+        Row("continue after a"),
+        READ,
+    ],
+    validators_return_to_a_consortium_with_groups: [
+        Block("Found it", 0),
+        Row("use several groups"),
+        WRITE,
+        Row("return with the old keys"),
+        Members(&[1, 2, 3, 4]),
+        Row("return with new keys"),
+        Members(&[1, 2, 3, 4]),
+        READ,
+    ],
     validators_and_their_keys_change: [
         Block("Validators", 0),
         WRITE,
@@ -236,9 +259,19 @@ fn every_block_belongs_to_a_scenario() {
         Block(heading, index) | Dev(heading, index) | Gateway(heading, index) => {
             Some((heading, index))
         }
-        Shell(_) | Members(_) | Voters(_) => None,
+        Row(_) | Shell(_) | Members(_) | Voters(_) => None,
     });
     assert_eq!(covered.collect::<BTreeSet<_>>(), blocks().into_keys().collect());
+}
+
+#[test]
+fn every_row_of_the_consortium_belongs_to_a_scenario() {
+    let (_, table) =
+        PAGES.iter().find_map(|it| it.split_once("approvals.\n\n| to | do |\n")).unwrap();
+    for row in table.lines().skip(1).map_while(|line| line.strip_prefix("| ")) {
+        let mut steps = SCENARIOS.iter().copied().flatten();
+        assert!(steps.any(|step| matches!(step, Row(name) if row.starts_with(name))), "{row}");
+    }
 }
 
 #[test]
@@ -266,6 +299,14 @@ fn blocks() -> BTreeMap<(&'static str, usize), &'static str> {
         }
     }
     blocks
+}
+
+fn script_of_row(name: &str) -> String {
+    let all =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/runbooks_rows.sh"))
+            .unwrap();
+    let mut parts = all.split("\n## ");
+    parts.next().unwrap().to_owned() + parts.find_map(|it| it.strip_prefix(name)).unwrap()
 }
 
 /// Finds an address other than loopback, or a path outside the working directory.
@@ -324,6 +365,7 @@ impl Workstation {
                 Gateway(heading, index) => {
                     dev = Some(self.start_gateway(blocks[&(heading, index)]))
                 }
+                Row(name) => self.run(&script_of_row(name)),
                 Shell(script) => self.run(script),
                 Members(members) => self.await_members(members),
                 Voters(count) => Observer::new(&self.place.path(CLIENT)).voters(count),

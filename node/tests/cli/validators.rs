@@ -138,7 +138,10 @@ fn renewal_lets_neither_a_revoked_client_nor_a_second_key_of_the_node_in() {
     place.ok(&format!("--connect cluster/client/client.toml {revoke}"));
     assert!(answer("own").err.contains("client@n1 stays revoked"));
     install();
-    assert_ne!(run(&place, &format!("{put} 1s")).code, 0);
+    wait_for_outcome(
+        |within| run(&place, &format!("{put} {within}")),
+        |it| it.code != 0 && it.err.contains("revoked"),
+    );
 
     fs::remove_dir_all(place.path("own/client")).unwrap();
     place.ok("validator new-client client --card own/n1.card");
@@ -148,25 +151,31 @@ fn renewal_lets_neither_a_revoked_client_nor_a_second_key_of_the_node_in() {
 }
 
 #[test]
-fn last_bundle_of_a_rotation_lacks_the_old_authority() {
+fn rotation_keeps_the_administrator_in_and_ends_without_the_old_authority() {
     let (place, address) = (TestDir::new(), free_addresses(1).remove(0));
     place.ok(&format!("validator init n1={address} --out own"));
     place.ok("init-cluster --cards own/n1.card --out cluster");
-    place.ok("certs rotate --authority cluster");
-    place.ok("init-node --card own/n1.card --again --authority cluster");
     let install = || {
         place.ok("validator install cluster/n1.bundle --into own");
         let trusted = fs::read_to_string(place.path("own/client/authority.pem")).unwrap();
         trusted.matches("BEGIN").count()
     };
-    assert_eq!(install(), 2);
+    assert_eq!(install(), 1);
     let mut serve = place.bare();
     serve.args(["serve", "--config", "own/node.toml"]);
     let mut node = Process::spawn(serve);
     node.wait_for("is ready");
+    place.ok("certs rotate --authority cluster");
+    let write = || place.ok("--connect cluster/client/client.toml kv put a/b k v --within 1m");
+    write();
+    place.ok("init-node --card own/n1.card --again --authority cluster");
+    assert_eq!(install(), 2);
+    write();
     let revoke = "certs revoke --retired --authority cluster --within 2m";
     let revoked = run(&place, &format!("--connect cluster/client/client.toml {revoke}"));
     assert!(revoked.err.contains("installs cluster/n1.bundle again"), "{}", revoked.err);
+    let read = |file| fs::read_to_string(place.path(file)).unwrap();
+    assert_eq!(read("cluster/client/authority.pem"), read("cluster/authority.pem"));
     assert_eq!(install(), 1);
     place.ok("--connect own/client/client.toml kv put a/b k v --within 2m");
 }
@@ -241,4 +250,26 @@ fn revocation_of_a_client_removes_its_signing_key() {
         // A recovery can bring the key back.
         admin(&format!("access key ann {}", keys[2].1.trim()));
     }
+}
+
+#[test]
+fn renewals_in_a_consortium_leave_keys_with_their_owners() {
+    let place = TestDir::new();
+    place.ok("validator init n1=127.0.0.1:1 --out own");
+    place.ok("init-cluster --cards own/n1.card --out cluster");
+    place.ok("validator install cluster/n1.bundle --into own");
+    let read = |file| fs::read_to_string(place.path(file)).unwrap();
+    let before = read("own/node.pem");
+    fs::rename(place.path("own/operator"), place.path("laptop")).unwrap();
+    place.ok("init-node --card own/n1.card --again --authority cluster");
+    let installed = run(&place, "validator install cluster/n1.bundle --into own");
+    assert!(installed.code == 0 && installed.err.contains("operator@n1"), "{}", installed.err);
+    assert!(
+        read("own/node.pem") != before
+            && read("own/operator/client.pem") != read("laptop/client.pem")
+    );
+
+    assert!(run(&place, "certs renew --authority cluster --node n1").err.contains("--card"));
+    place.ok("certs renew --authority cluster --client auditor");
+    assert!(read("cluster/auditor/client.toml").contains("confirm_answers  = true"));
 }

@@ -28,6 +28,8 @@ use rustls::{
 use crate::certificate::{self, Certified};
 use crate::{CertificateInfo, CredentialError, Subject};
 
+const RENEWAL: &str = "issue a new one (`quorate certs renew`, or for a card `init-node --again`)";
+
 /// The number of intermediates that are tried. A node issuer has one from each of two authorities.
 const INTERMEDIATES_MAX: usize = 2;
 
@@ -282,13 +284,11 @@ impl PeerVerifier {
                  does not match this cluster's authority"
             ),
             CertificateError::ExpiredContext { time, not_after } => format!(
-                "{whose} expired {} s ago; issue a new one (`quorate certs renew`) and reload it",
+                "{whose} expired {} s ago; {RENEWAL}",
                 time.as_secs().saturating_sub(not_after.as_secs())
             ),
             CertificateError::Expired => {
-                format!(
-                    "{whose} has expired; issue a new one (`quorate certs renew`) and reload it"
-                )
+                format!("{whose} has expired; {RENEWAL}")
             }
             CertificateError::NotValidYetContext { time, not_before } => format!(
                 "{whose} is not valid before {} s from now; compare the clocks of both machines",

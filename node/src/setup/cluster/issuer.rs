@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use quorate::certificate::Genesis;
-use quorate::tls::{Authority, CertificateInfo, ClusterSecret, Issued, Subject, Validity};
+use quorate::tls::{
+    Authority, CertificateInfo, ClusterSecret, Identity, Issued, Secret, Subject, Validity,
+};
 
 use super::configs::{NODE_FILE, client_toml, node_toml, shared_toml};
 use super::{
@@ -44,6 +46,8 @@ pub(crate) struct Issuer<'a> {
     /// When the authority expires; `None` for a new authority.
     until: Option<SystemTime>,
     revocations: BTreeSet<String>,
+    /// Whether validators have, or will bring, their own keys.
+    is_consortium: bool,
 }
 
 impl<'a> Issuer<'a> {
@@ -53,7 +57,20 @@ impl<'a> Issuer<'a> {
             .map_err(Failure::service)?;
         let [certificate, key] = authority_files(directory);
         authority.save(&certificate, &key).map_err(Failure::usage)?;
-        Ok(Self { authority, previous: None, cluster, until: None, revocations: BTreeSet::new() })
+        // After a restore, a consortium begins with the node that has the data.
+        let is_restored = cluster.from.is_some() && cluster.nodes.len() == 1;
+        let is_consortium = cluster
+            .founding
+            .as_ref()
+            .is_some_and(|it| !it.cards.is_empty() || is_restored && it.genesis.signed_frames());
+        Ok(Self {
+            authority,
+            previous: None,
+            cluster,
+            until: None,
+            revocations: BTreeSet::new(),
+            is_consortium,
+        })
     }
 
     /// Loads the certificate authority from the cluster directory.
@@ -74,6 +91,7 @@ impl<'a> Issuer<'a> {
             cluster,
             until,
             revocations: revoked::read(directory)?.revocations().map(String::from).collect(),
+            is_consortium: cluster.has_bundles(directory),
         })
     }
 
@@ -148,9 +166,9 @@ impl<'a> Issuer<'a> {
     }
 
     /// Returns the authorities that a holder should trust. Nodes also serve the clients of the
-    /// previous one.
+    /// previous one, and the nodes of a consortium change over one by one.
     pub(crate) fn trusted_by(&self, kind: &str) -> String {
-        let previous = self.previous.iter().filter(|_| kind == "node");
+        let previous = self.previous.iter().filter(|_| kind == "node" || self.is_consortium);
         [&self.authority].into_iter().chain(previous).map(Authority::certificate_pem).collect()
     }
 
@@ -173,6 +191,19 @@ impl<'a> Issuer<'a> {
         };
         replace(&directory.join(AUTHORITY_FILE), self.trusted_by(kind))?;
         self.renew(directory, &subject, days).map(|()| true)
+    }
+
+    /// Returns whether the previous authority has certified the client in `directory`.
+    pub(crate) fn has_previous_client(&self, directory: &Path) -> bool {
+        self.previous.as_ref().is_some_and(|it| has_client_of(it, directory))
+    }
+
+    /// Replaces the authorities that the client in `directory` trusts, if it is one of this cluster.
+    pub(crate) fn update_trust(&self, directory: &Path) -> Result<(), Failure> {
+        match self.has_previous_client(directory) || has_client_of(&self.authority, directory) {
+            true => replace(&directory.join(AUTHORITY_FILE), self.trusted_by("client")),
+            false => Ok(()),
+        }
     }
 
     /// Makes the directory of a node.
@@ -237,8 +268,7 @@ impl<'a> Issuer<'a> {
         let issued = self.issue(&subject, days)?;
         let founding = self.cluster.founding.as_ref();
         // In a consortium, one validator could otherwise show the administrator an invented policy.
-        let config =
-            client_toml(self.cluster, name, founding.is_some_and(|it| !it.cards.is_empty()));
+        let config = client_toml(self.cluster, name, self.is_consortium);
         self.directory(directory, "client", &issued, &config, |directory| {
             founding.map_or(Ok(()), |founding| founding.write_genesis(directory))
         })
@@ -303,7 +333,8 @@ impl<'a> Issuer<'a> {
         // Peers refuse a TLS certificate once its authority has expired.
         validity.not_after = self.until.map_or(validity.not_after, |at| validity.not_after.min(at));
         if let Some(until) = subject.revoked_until(&self.revocations) {
-            validity.not_before = validity.not_before.max(until + Duration::from_secs(1));
+            validity.not_before =
+                validity.not_before.max(until + Duration::from_secs(1)).min(validity.not_after);
         }
         validity
     }
@@ -347,6 +378,14 @@ impl<'a> Issuer<'a> {
             replace(&at("toml"), config)
         })
     }
+}
+
+/// Returns whether `directory` has a usable client that `authority` has certified.
+fn has_client_of(authority: &Authority, directory: &Path) -> bool {
+    let read = |file| fs::read_to_string(directory.join(file)).ok();
+    read("client.pem").zip(read("client.key")).is_some_and(|(certificate, key)| {
+        Identity::from_pem(authority.certificate_pem(), &certificate, &Secret::new(key)).is_ok()
+    })
 }
 
 /// Returns the TLS certificates of a PEM text, each with its first and last line.
