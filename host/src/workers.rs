@@ -188,6 +188,8 @@ impl DiskFullBackoff {
 
 impl Checkpoints {
     fn work(mut self, jobs: &mpsc::Receiver<CheckpointWork>) {
+        // A crash may have interrupted this, and a quiet group makes no further checkpoint.
+        (0..self.stores.len()).for_each(|group| self.shrink(group));
         let mut full: Option<DiskFullBackoff> = None;
         let mut check_at = Instant::now();
         loop {
@@ -324,14 +326,14 @@ impl Checkpoints {
             Ok(false) => drop(self.waiting.insert(group, write)),
             Ok(true) => {
                 self.report(group, ForGroup::Checkpointed(index, Ok(())));
-                let failure = contained(|| store.shrink(&is_abandoned)).err();
-                self.report_shrink(group, failure);
+                self.shrink(group);
             }
             Err(cause) => self.report(group, ForGroup::Checkpointed(index, Err(cause))),
         }
     }
 
-    fn report_shrink(&self, group: usize, failure: Option<String>) {
+    fn shrink(&self, group: usize) {
+        let failure = contained(|| self.stores[group].shrink(&|| self.deadline.has_passed())).err();
         let group = GroupId::new(u32::try_from(group).expect("a group index fits in u32"));
         let failure =
             failure.map(|it| format!("the checkpoint of {group} keeps unused space: {it}"));
