@@ -40,7 +40,7 @@ pub enum ImportError {
     StillGranted { lease: i64 },
     #[error(
         "the keys that were copied so far, such as {}, are not from this source, or it has changed \
-         and compacted them all; check its URL, or remove the copy with --abort",
+         and compacted most; check its URL, or remove the copy with --abort",
         key.escape_ascii()
     )]
     OtherSource { key: Bytes },

@@ -9,27 +9,27 @@ use super::ImportError;
 use super::source::Source;
 use super::target::Target;
 
-/// The check passes once the source has confirmed this many of the copied keys.
-const WITNESSES: usize = 32;
+/// The check passes once the source has confirmed this many more keys than it has compacted.
+const LEAD: i64 = 32;
 
-/// Fails if the source's history contradicts a copied key, or confirms none of the copied keys.
+/// Fails if the source's history contradicts a copied key, or confirms less than half of them.
 pub(super) async fn check(source: &mut Source, target: &Target) -> Result<(), ImportError> {
-    let (mut copy, mut witnesses, mut unknown) = (Target::keys(), 0, None);
-    while witnesses < WITNESSES {
+    let (mut copy, mut lead, mut unknown) = (Target::keys(), 0, None);
+    while lead < LEAD {
         target.fill(&mut copy).await?;
         let Some(copied) = copy.pairs.pop_front() else { break };
         let (revision, present) = source.get(&copied.key, 0).await?;
         check_successor(&copied, present.as_ref(), revision)?;
         match source.get(&copied.key, copied.modified).await {
-            Ok((_, then)) if then.as_ref() == Some(&copied) => witnesses += 1,
+            Ok((_, then)) if then.as_ref() == Some(&copied) => lead += 1,
             Ok(_) => return Err(ImportError::OtherSource { key: copied.key }),
             // A later version proves nothing: one application creates its keys alike in any etcd.
-            Err(ImportError::Compacted) if present.as_ref() == Some(&copied) => witnesses += 1,
-            Err(ImportError::Compacted) => unknown = Some(copied.key),
+            Err(ImportError::Compacted) if present.as_ref() == Some(&copied) => lead += 1,
+            Err(ImportError::Compacted) => (unknown, lead) = (Some(copied.key), lead - 1),
             Err(error) => return Err(error),
         }
     }
-    unknown.filter(|_| witnesses == 0).map_or(Ok(()), |key| Err(ImportError::OtherSource { key }))
+    unknown.filter(|_| lead < 0).map_or(Ok(()), |key| Err(ImportError::OtherSource { key }))
 }
 
 /// Fails unless a source that once had `copied` can have `present` in its place at `revision`.

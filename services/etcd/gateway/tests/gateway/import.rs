@@ -134,6 +134,19 @@ async fn unfinished_import_is_a_problem_and_takes_no_keys_from_another_source() 
 }
 
 #[tokio::test]
+async fn one_equal_key_does_not_make_a_compacted_source_the_same() {
+    let ((from, old), (to, _), (wrong, other)) =
+        tokio::join!(Served::start(), Served::start(), Served::start());
+    for (theirs, others) in [("config", "config"), ("a", "x"), ("b", "y")] {
+        old.put(theirs, "").await.unwrap();
+        other.put(others, "").await.unwrap();
+    }
+    other.compact(other.put("z", "").await.unwrap()).await.unwrap();
+    finish_beside(&from, &to, old.grant(8)).await.unwrap_err();
+    assert!(matches!(begin(&wrong, &to, drop).await, Err(ImportError::OtherSource { .. })));
+}
+
+#[tokio::test]
 async fn import_follows_its_source_over_a_restart() {
     let mut config = open_config();
     // No other test takes a port of this address meanwhile.
