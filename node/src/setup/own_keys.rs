@@ -23,7 +23,9 @@ use crate::setup::arguments::{InitValidatorArgs, InstallArgs, QUIC};
 use crate::setup::card::{Bundle, Card};
 use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE, client_toml, node_toml};
 use crate::setup::cluster::issuer::create_atomically;
-use crate::setup::cluster::{AUTHORITY_FILE, Cluster, lock, replace, replace_secret};
+use crate::setup::cluster::{
+    AUTHORITY_FILE, Cluster, lock, read_if_present, replace, replace_secret,
+};
 use crate::setup::founding::{self, Founding, GENESIS_FILE, KEY_FILE, QUORUM, read_genesis};
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
@@ -148,6 +150,11 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
     if !is_first && read_genesis(&into.join(GENESIS_FILE))? != genesis {
         return Err(wrong("it has another genesis than this node; each cluster needs new keys"));
     }
+    if !is_first && has_revoked_authority(&bundle, &into.join(NODE_FILE))? {
+        return Err(wrong(
+            "node.approved_revocations lists its authority; ask for the newest bundle",
+        ));
+    }
     let founder = genesis.validators().get(node.number());
     let has_other_key = founder.is_some_and(|it| it.key != card.validator_key);
     if is_first && has_other_key && !returning {
@@ -179,6 +186,17 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
         false => "the TLS certificates are replaced, and the node loads them by itself".into(),
     });
     Ok(Exit::Done)
+}
+
+/// Returns whether the operator has approved the revocation of an authority that `bundle` trusts.
+fn has_revoked_authority(bundle: &Bundle, config: &Path) -> Result<bool, Failure> {
+    let settings: toml::Table = read_if_present(config)?
+        .parse()
+        .map_err(|it: toml::de::Error| Failure::file(config, &it.message()))?;
+    let approved = settings.get("node").and_then(|it| it.get("approved_revocations")?.as_array());
+    let blocks = pem::parse_many(&bundle.authority).map_err(Failure::usage)?;
+    let mut authorities = blocks.iter().flat_map(|it| CertificateInfo::from_der(it.contents()));
+    Ok(approved.is_some_and(|ids| authorities.any(|it| ids.contains(&it.key_id.into()))))
 }
 
 /// Writes the certificates of a bundle, but only if each matches its private key. That matters most

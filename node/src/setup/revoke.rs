@@ -1,5 +1,6 @@
 //! `quorate certs revoke`: revokes TLS keys in the access policy of a running cluster.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -231,7 +232,14 @@ async fn revoke(
         keys.extend(card::certificate_of(directory, name)?);
     }
     if ends_rotation {
-        keys.extend(read(&directory.join(RETIRED_FILE))?);
+        let retired = directory.join(RETIRED_FILE);
+        if matches!(retired.try_exists(), Ok(false)) {
+            return Err(Failure::file(
+                &retired,
+                &"it does not exist, so all retired keys are revoked",
+            ));
+        }
+        keys.extend(read(&retired)?);
     }
     if keys.iter().any(|key| key.key_id == own.key_id) {
         return Err(Failure::usage("this is the command's own certificate; use another client"));
@@ -263,7 +271,7 @@ async fn revoke(
     let signer = policies[0].keys().find(|(name, _)| Some(*name) == arguments.client.as_deref());
     // Rules need the key of the root, so the administrator can only replace that one.
     if let Some((name, key)) = signer.filter(|(name, _)| *name != ROOT) {
-        entries.push((sha256_hex(key.as_bytes()), format!("signing key of {name}")));
+        entries.push((sha256_hex(key.as_bytes()), signing_key_name(name)));
     }
     let edit = |policy: &mut Policy| {
         remove_signing_keys(policy, &entries);
@@ -292,9 +300,27 @@ async fn revoke(
             "the signing key of {name} {state}; `quorate access key` sets a new one"
         ));
     }
+    if arguments.again {
+        warn_of_other_signing_keys(&policy, &entries);
+    }
     remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
     check_in_effect(client, &keys).await?;
     Ok(entries)
+}
+
+fn signing_key_name(principal: &str) -> String {
+    format!("signing key of {principal}")
+}
+
+/// Nothing tells whether such a key is from before the revocation, or was set after it.
+fn warn_of_other_signing_keys(policy: &Policy, revoked: &[(String, String)]) {
+    let names = BTreeSet::from_iter(revoked.iter().map(|(_, name)| name));
+    for (principal, _) in policy.keys().filter(|it| names.contains(&signing_key_name(it.0))) {
+        eprint_line(&format!(
+            "warning: {principal} was revoked, but has another signing key; unless you set that one \
+             after the revocation, run `quorate certs revoke --client {principal}` again\n"
+        ));
+    }
 }
 
 /// Removes the signing keys whose hashes are `revoked`. Only the node that a client dials checks

@@ -82,6 +82,7 @@ quorate --connect laptop/client.toml kv get app/greeting hello
 
 ## replace the authority
 cp cluster/authority.pem old.pem
+cp cluster/n4.bundle old.bundle
 quorate certs rotate --authority cluster
 ready
 for file in $(find host? -name authority.pem); do cat cluster/authority.pem >>$file; done
@@ -90,11 +91,15 @@ ready
 quorate certs revoke --retired --authority cluster || test $? = 1
 for n in 1 2 3 4; do install $n; done
 approve_revocation old.pem '1 2 3 4'
+quorate validator install old.bundle --into $(home 4) 2>&1 | grep 'newest bundle'
+install 4
 quorate --connect $(home 3)/client/client.toml kv get app/greeting hello
 if quorate --connect laptop/client.toml kv get app/greeting hello --within 2s; then false; fi
 
 ## continue after a
 quorate backup saved
+quorate access key client@n3 $(quorate access keygen later.signing)
+quorate certs revoke --client client@n3 --authority cluster
 quorate certs revoke --client client@n4 --authority cluster
 for n in 1 2 3 4; do unit stop $n; rm -r $(home $n); done
 mv cluster old
@@ -112,8 +117,10 @@ signing_key_file = "signing.key"|' cluster/client/client.toml
 grep confirm_answers cluster/client/client.toml
 export QUORATE_CONNECT=cluster/client/client.toml
 ready
-quorate certs revoke --again --authority old
-test "$(quorate access list | grep -c '^key  *client@')" = 3
+quorate certs revoke --again --authority old 2>warnings
+grep 'revoke --client client@n3' warnings
+quorate certs revoke --client client@n3 --authority cluster
+test "$(quorate access list | grep -c '^key  *client@')" = 2
 quorate validator init n2=10.0.0.2:7410 --out $(home 2)
 renew 2
 unit start 2
