@@ -11,7 +11,7 @@ use quorate::account::Share;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::{Pager, gather};
+use super::pages::{Pager, gather};
 use crate::errors::{COMPACTED, TIMED_OUT, TOO_MANY_REQUESTS};
 use crate::messages::{RangeRequest, RangeResponse};
 use crate::tenant::{Tenant, WITHIN};
