@@ -93,8 +93,8 @@ impl Sleep {
         core.resume_heartbeats();
     }
 
-    /// Returns whether the message should wake this node. Every message does, except those that were
-    /// in flight when the leader fell asleep. A follower that woke alone would start an election.
+    /// Returns whether the message should wake this node. Every message does, except those that
+    /// were in flight when the leader fell asleep. A follower that woke alone would campaign.
     pub(crate) fn is_woken_by(&self, core: &Core, message: &CoreMessage) -> bool {
         self.is_asleep()
             && match summarize(message) {

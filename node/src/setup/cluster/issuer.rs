@@ -198,7 +198,7 @@ impl<'a> Issuer<'a> {
         self.previous.as_ref().is_some_and(|it| has_client_of(it, directory))
     }
 
-    /// Replaces the authorities that the client in `directory` trusts, if it is one of this cluster.
+    /// Replaces the authorities that the client in `directory` trusts, if it is of this cluster.
     pub(crate) fn update_trust(&self, directory: &Path) -> Result<(), Failure> {
         match self.has_previous_client(directory) || has_client_of(&self.authority, directory) {
             true => replace(&directory.join(AUTHORITY_FILE), self.trusted_by("client")),
