@@ -35,9 +35,9 @@ seed number driver="local":
 fuzz target="" seconds="60":
     fuzz/run {{target}} {{ if target == "" { "" } else { seconds } }}
 
-# Search for each planted bug, and update docs/planted-bugs.md.
+# Search for each planted bug, and update sim/planted/README.md.
 planted:
-    sim/planted/run --planted --jobs 2 --table docs/planted-bugs.md
+    sim/planted/run --planted --jobs 2 --table sim/planted/README.md
 
 # Run all benchmarks, or those whose id contains `only`.
 bench only="":

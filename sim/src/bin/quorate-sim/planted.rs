@@ -1,4 +1,4 @@
-//! Searches for each planted bug, and writes to docs/planted-bugs.md how many seeds it took.
+//! Searches for each planted bug, and writes to sim/planted/README.md how many seeds it took.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -24,7 +24,7 @@ const MESSAGE_CHARS_MAX: usize = 110;
 const MARKS: [&str; 2] = ["<!-- planted bugs -->", "<!-- end of planted bugs -->"];
 
 /// The page with the table of an earlier search.
-const PAGE: &str = include_str!("../../../../docs/planted-bugs.md");
+const PAGE: &str = include_str!("../../../planted/README.md");
 
 /// A seed that exposes a bug, with the violation message; `None` if no seed does.
 type Found = Option<(u64, String)>;
