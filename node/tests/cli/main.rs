@@ -15,6 +15,7 @@ mod deploy;
 mod dev;
 mod docs;
 mod driver_switch;
+mod embedding;
 mod etcd;
 mod events;
 mod forming;
