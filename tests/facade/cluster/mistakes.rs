@@ -1,4 +1,4 @@
-//! The mistakes in the table of `docs/state.md` that need no operator's command.
+//! The mistakes in the table of `docs/encoding.md` that need no operator's command.
 
 mod upgrades;
 

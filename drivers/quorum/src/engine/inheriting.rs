@@ -2,7 +2,7 @@
 //! single-validator group on an inherited state.
 //!
 //! The first header links to the inherited state instead of a previous header, so the validator
-//! signs the origin of the history. See `docs/decisions/0029`.
+//! signs the origin of the history. See `docs/decisions/0016`.
 
 use bytes::Bytes;
 use quorate_certificate::ValidatorSet;
