@@ -71,6 +71,9 @@ use crate::time::group_clock::GroupClock;
 /// Maximum number of frames applied in one turn, before the shell handles messages again.
 const APPLY_FRAMES_PER_TURN: usize = 8192;
 
+/// A batch counts as at least one frame for this many bytes, because a frame can hold many writes.
+const BYTES_PER_FRAME: u64 = 1024;
+
 /// The replica of one group on one node.
 #[derive(Debug)]
 pub struct HostCore<C: Responders> {
@@ -414,7 +417,10 @@ impl<C: Responders> HostCore<C> {
                             self.engine.step(now, input);
                             self.checkpoint(now, effects);
                             self.log.applied(entry, proof);
-                            *frames_left = frames_left.saturating_sub(batch.frames);
+                            let by_size =
+                                (batch.after.bytes - batch.before.bytes) / BYTES_PER_FRAME;
+                            let frames = batch.frames.max(by_size as usize);
+                            *frames_left = frames_left.saturating_sub(frames);
                             applied = true;
                         }
                         Ok(Err(error)) => self.react(error.into(), effects),

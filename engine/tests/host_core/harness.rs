@@ -177,6 +177,8 @@ pub(crate) struct Harness {
     pub(crate) discarded: Vec<u64>,
     /// The member list for the transport.
     pub(crate) members: Option<MemberList>,
+    /// The most batches that one turn has applied.
+    pub(crate) turn_batches_max: u64,
     next: u64,
 }
 
@@ -268,6 +270,7 @@ impl Harness {
             install: None,
             discarded: Vec::new(),
             members: None,
+            turn_batches_max: 0,
             next: 0,
         };
         harness.turn();
@@ -328,7 +331,13 @@ impl Harness {
 
     /// Runs the core until it is idle and executes its effects, but flushes no writes.
     pub(crate) fn turn(&mut self) {
-        while self.core.turn(self.now, &mut self.effects) {}
+        let mut again = true;
+        while again {
+            let before = self.core.position().index;
+            again = self.core.turn(self.now, &mut self.effects);
+            let batches = self.core.position().index.saturating_sub(before);
+            self.turn_batches_max = self.turn_batches_max.max(batches);
+        }
         self.do_effects();
     }
 

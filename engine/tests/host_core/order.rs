@@ -259,6 +259,20 @@ fn without_stored_checkpoints_the_log_is_freed_all_the_same() {
     assert!(harness.first > 20, "the log begins at {}", harness.first);
 }
 
+/// The shell handles no message during a turn, so a long one would silence all groups of the node.
+#[test]
+fn replay_of_few_large_frames_takes_several_turns() {
+    let (mut harness, payload) = (Harness::open(config()), "x".repeat(900 << 10));
+    harness.open_session(1);
+    for serial in 1..=14 {
+        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+    }
+    let applied = harness.core.status().applied;
+    let harness = harness.restart(config());
+    assert_eq!(harness.core.status().applied, applied);
+    assert!((2..=11).contains(&harness.turn_batches_max), "{}", harness.turn_batches_max);
+}
+
 #[test]
 fn retained_log_survives_restarts() {
     let mut config = config();
