@@ -229,7 +229,14 @@ impl CheckpointStore {
             Ok(true)
         });
         match written {
-            Ok(true) => self.current().latest = Some((meta.clone(), summary)),
+            Ok(true) => {
+                self.current().latest = Some((meta.clone(), summary));
+                match self.first_error.run("write a checkpoint", || database.settle()) {
+                    // The checkpoint is durable, and the log that it frees may end the shortage.
+                    Err(CheckpointError::NoRoom { .. }) => self.reopen()?,
+                    settled => settled?,
+                }
+            }
             Err(CheckpointError::NoRoom { .. }) => self.reopen()?,
             Ok(false) | Err(_) => {}
         }

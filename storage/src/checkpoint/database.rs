@@ -4,7 +4,11 @@ use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::page_sums::PageSums;
+use super::tables::begin_durable;
 use crate::disk::Fence;
+
+/// A smaller file is read so quickly that another commit is not worth its flushes.
+const SETTLE_BYTES_MIN: usize = 16 << 20;
 
 /// redb commits when it closes a database, and panics if it reads a corrupt page on the way.
 #[derive(Debug)]
@@ -23,6 +27,18 @@ impl Database {
 
     pub(super) fn sums(&self) -> PageSums {
         self.sums.clone()
+    }
+
+    /// Keeps the reads of a large file fast after a commit.
+    ///
+    /// After a commit, redb records the pages that it has freed only in its write buffer. Until the
+    /// next commit, each read that misses the cache searches all of that buffer, which takes as
+    /// long as the read itself. An empty commit frees no page, and empties the buffer.
+    pub(super) fn settle(&self) -> Result<(), redb::Error> {
+        if self.sums.known_bytes() >= SETTLE_BYTES_MIN {
+            begin_durable(self)?.commit()?;
+        }
+        Ok(())
     }
 
     /// Returns the size of the pairs and their B-tree.

@@ -22,6 +22,11 @@ impl PageSums {
         Box::new(GuardedFile { file, sums: self.clone() })
     }
 
+    /// Returns the end of the last page that was read or written.
+    pub(super) fn known_bytes(&self) -> usize {
+        self.lock().len() * PAGE_BYTES
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<u32>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

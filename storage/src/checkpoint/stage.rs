@@ -107,6 +107,7 @@ impl Stage {
         }
         first_error.run("stage a snapshot", || {
             commit_meta(&database, &meta, &summary)?;
+            database.settle()?;
             // The file name must survive a crash, too.
             file.disk.sync_dir(CHECKPOINT_DIR).map_err(redb::Error::Io)
         })?;

@@ -811,3 +811,36 @@ fn later_stage_replaces_the_earlier_one() {
     assert!(!disk.files().contains_key("checkpoint/g0.stage"));
     check(&mut store, 4);
 }
+
+/// A large file gets a second, empty commit after each checkpoint.
+#[test]
+fn failure_at_the_end_of_a_large_checkpoint_loses_nothing_and_reports_the_truth() {
+    let ballast = |value: Option<Bytes>| {
+        Vec::from_iter((0..17).map(|number| (key(1000 + number), value.clone())))
+    };
+    let base = SimDisk::new(1);
+    let store = open(&sim(&base)).unwrap();
+    let mut first = write(1);
+    first.machine_pairs.extend(ballast(Some(vec![7; 1000 << 10].into())));
+    store.write(first).unwrap();
+    drop(store);
+    let mut second = write(2);
+    second.machine_pairs.extend(ballast(None));
+    let prepare = || {
+        let disk = base.fork(Keep::All);
+        (open(&sim(&disk)).unwrap(), disk)
+    };
+    let (store, disk) = prepare();
+    store.write(&second).unwrap();
+    let (end, mut stored_despite_fault) = (disk.ops(), 0);
+    for (op, fault) in (end - 6..end).flat_map(|op| [(op, Fault::Full), (op, Fault::Eio)]) {
+        let (store, disk) = prepare();
+        disk.fail_at(op, fault);
+        let written = store.write(&second);
+        // A caller that is told of a full disk keeps its log, and so cannot free the disk.
+        assert!(!matches!(written, Err(CheckpointError::NoRoom { .. })), "operation {op}");
+        stored_despite_fault += usize::from(written.is_ok());
+        check(&mut open(&sim(&disk.fork(Keep::None))).unwrap(), 2);
+    }
+    assert!(stored_despite_fault > 0);
+}
