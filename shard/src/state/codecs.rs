@@ -6,9 +6,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::encoding::draft::Draft;
+use super::encoding::legacy::protocol_5;
 use super::encoding::unstable::Unstable;
 use super::encoding::writer::{Error, Writer, Written};
-use super::encoding::{Encoding, decode, decode_request, protocol_5};
+use super::encoding::{Encoding, decode, decode_request};
 use super::guard::catching;
 
 /// How often a sample is decoded to detect a random order. A hash table with two entries keeps its

@@ -8,14 +8,11 @@
 //!                 commands, answers      checkpoints       replies, effects, digests
 //! ```
 
-mod canonical;
 pub(super) mod difference;
 pub(super) mod draft;
 pub(super) mod findings;
-mod guessed;
 mod known_types;
-mod plain;
-pub(super) mod protocol_5;
+pub(super) mod legacy;
 pub(super) mod set_aside;
 pub(super) mod spelling;
 pub(super) mod tree;
@@ -29,6 +26,7 @@ use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use self::draft::{Draft, Echo};
+use self::legacy::{protocol_4, protocol_5};
 use self::writer::{Writer, Written};
 use crate::envelope;
 use crate::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};
@@ -126,7 +124,7 @@ impl Encoding {
     ) -> Result<Vec<u8>, String> {
         let write = |writer: &mut Writer| writer.value(value);
         let encoded = match self {
-            Self::Plain => plain::encode(value, bytes_max),
+            Self::Plain => protocol_4::encode(value, bytes_max),
             Self::Marked => Draft::write(bytes_max, write).and_then(|it| it.canonical(echo)),
             Self::Guessed => {
                 protocol_5::write(&|| Writer::new(bytes_max), &write, echo).map(|it| it.bytes)

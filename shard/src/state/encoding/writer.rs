@@ -17,8 +17,8 @@ use quorate_replicator::msgpack::MARK;
 use serde::ser::{self, Serialize, Serializer};
 
 use super::findings::{Doubt, Findings, Source};
-use super::guessed::{Guesses, Site, has_random_order};
 use super::known_types::{Order, has_lock};
+use super::legacy::guessed::{Guesses, Site, has_random_order};
 use super::set_aside::{self, PLACEHOLDER};
 use super::spelling::is_negative_zero;
 use crate::limits::VALUE_DEPTH_MAX;

@@ -1,13 +1,13 @@
-//! Writes the plain encoding.
+//! Writes the plain encoding, which protocol version 4 uses.
 
 use std::io;
 
 use serde::Serialize;
 
 use super::canonical::Canonical;
-use super::writer::Error;
+use crate::state::encoding::writer::Error;
 
-pub(super) fn encode(value: &impl Serialize, bytes_max: usize) -> Result<Vec<u8>, Error> {
+pub(crate) fn encode(value: &impl Serialize, bytes_max: usize) -> Result<Vec<u8>, Error> {
     let mut limited = Limited(Vec::with_capacity(64), bytes_max);
     match value
         .serialize(Canonical(&mut rmp_serde::Serializer::new(&mut limited).with_struct_map()))

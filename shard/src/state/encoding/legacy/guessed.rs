@@ -18,9 +18,9 @@ static KEEPS_ORDER: RwLock<BTreeMap<Site, bool>> = RwLock::new(BTreeMap::new());
 
 /// A place where a map of an unknown type is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Site {
+pub(crate) struct Site {
     /// The names of the enclosing type, of the keys and of the values.
-    pub(super) types: [&'static str; 3],
+    pub(crate) types: [&'static str; 3],
 }
 
 impl Site {
@@ -58,7 +58,7 @@ impl Trial {
 
 /// The part of a writer that sorts.
 #[derive(Debug, Default)]
-pub(super) struct Guesses {
+pub(crate) struct Guesses {
     pub(super) trial: Option<Trial>,
     /// The sites that were sorted without having been tried.
     pub(super) unknown: BTreeSet<Site>,
@@ -67,7 +67,7 @@ pub(super) struct Guesses {
 impl Guesses {
     /// Sorts adjacent `entries` of `bytes`, unless their order matters. Those of a known hash table
     /// have no site.
-    pub(super) fn arrange(
+    pub(crate) fn arrange(
         &mut self,
         site: Option<Site>,
         bytes: &mut [u8],
@@ -110,7 +110,7 @@ pub(super) fn is_hash_table(name: &str) -> bool {
 
 /// Returns whether a type is a hash table, or an iterator over one, perhaps within adapters.
 #[inline]
-pub(super) fn has_random_order(name: &str) -> bool {
+pub(crate) fn has_random_order(name: &str) -> bool {
     let mut outer_types = name.split('<').skip_while(|it| it.starts_with("core::iter::adapters::"));
     outer_types
         .next()

@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-use super::draft::Echo;
 use super::guessed::{Guesses, Site, Trial};
-use super::writer::{Error, Writer, Written};
+use crate::state::encoding::draft::Echo;
+use crate::state::encoding::writer::{Error, Writer, Written};
 
 /// A hash table is too unlikely to keep the order of this many neighbouring entries.
 const NEIGHBOURS_AS_PROOF: usize = 128;
