@@ -87,7 +87,7 @@ pub fn parse(bytes: &[u8], number: u64) -> Result<Line, BadLine> {
     let written: Written<'_> = serde_json::from_slice(bytes).map_err(|error| {
         let column = Some(error.column()).filter(|column| *column > 0);
         let mut reason = json_reason(&error);
-        if reason.starts_with("unknown variant `migration.") {
+        if is_migration(bytes) {
             reason
                 .push_str("; this frame changes no data, and `quorate namespace move` needs none");
         }
@@ -114,6 +114,15 @@ pub fn parse(bytes: &[u8], number: u64) -> Result<Line, BadLine> {
         (Op::Del, _, _) => return Err(bad("`del` cannot be used with `val` or `text`".into())),
     };
     Ok(Line { shard, key: written.key.into_owned(), value })
+}
+
+/// Returns whether a line is a frame with which another system moves a namespace.
+fn is_migration(line: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct AnyOp {
+        op: String,
+    }
+    serde_json::from_slice(line).is_ok_and(|AnyOp { op }| op.starts_with("migration."))
 }
 
 /// Returns the message of an error without its position, because [`BadLine`] prints its own.

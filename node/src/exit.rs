@@ -5,18 +5,8 @@ use std::fmt;
 use std::path::Path;
 use std::process::ExitCode;
 
-use quorate::ErrorKind;
 use quorate::access::{Denial, DenialKind};
-
-/// What the errors of a replicator put before a denial, which they carry as text.
-const BEFORE_DENIALS: [&str; 6] = [
-    "cannot read the node's data: ",
-    "a step of the move failed: ",
-    "frame is invalid: ",
-    "validators refused the frame: ",
-    "refused: ",
-    "no node could be reached: ",
-];
+use quorate::{ErrorKind, frozen_text};
 
 /// The exit codes. Scripts depend on these numbers; `--help` and docs/cli.md list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,11 +105,8 @@ impl Failure {
 }
 
 /// Returns the denial that the message of an error carries, if any.
-pub(crate) fn denial(mut message: &str) -> Option<Denial> {
-    while let Some(rest) = BEFORE_DENIALS.iter().find_map(|it| message.strip_prefix(it)) {
-        message = rest;
-    }
-    Denial::from_reason(message)
+pub(crate) fn denial(message: &str) -> Option<Denial> {
+    Denial::from_reason(frozen_text::unwrapped(message))
 }
 
 /// Returns whether the message of an error reports a missing right.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     CalendarTime, ClusterId, Consistency, ErrorKind, GroupId, LogTime, NodeId, Position, Timeline,
-    denial_prefix, into_error,
+    frozen_text, into_error,
 };
 
 /// What a backup requests from a node.
@@ -164,7 +164,7 @@ impl BackupSourceError {
     /// Returns what the error means for the caller.
     pub fn kind(&self) -> ErrorKind {
         // A client puts the name of the node before the problem.
-        match self.problem.contains(denial_prefix::FORBIDDEN) {
+        match frozen_text::mentions_forbidden(&self.problem) {
             true => ErrorKind::Denied,
             false => ErrorKind::Unavailable,
         }

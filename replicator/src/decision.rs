@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::frozen_text::FrozenText;
 use crate::{ErrorKind, Position, Proof, into_error};
 
 /// The outcome of a proposed frame.
@@ -95,10 +96,6 @@ pub struct DecidedBatch {
     pub proof: Bytes,
 }
 
-/// Begins the reason of a [`Moved`](crate::Moved). This text is hashed into the history and parsed
-/// by clients, so it must not change. It is short enough that a session never forgets it.
-pub(crate) const MOVED_PREFIX: &str = "the namespace has moved to group g";
-
 /// Why a frame was decided as rejected. Final, and the same on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -127,8 +124,10 @@ impl Rejection {
         match self {
             Self::IdReused => ErrorKind::Invalid,
             Self::Expired => ErrorKind::Unavailable,
-            Self::Refused { reason } if reason.starts_with(MOVED_PREFIX) => ErrorKind::Unavailable,
-            Self::Refused { reason } => ErrorKind::Invalid.unless_denial(reason),
+            Self::Refused { reason } => match FrozenText::parse(reason) {
+                Some(FrozenText::Moved(_)) => ErrorKind::Unavailable,
+                _ => ErrorKind::Invalid.unless_denial(reason),
+            },
         }
     }
 }

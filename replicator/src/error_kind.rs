@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use crate::denial_prefix;
+use crate::frozen_text::FrozenText;
 
 /// What an error means for the caller. Every error of the facade has a `kind()`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -34,13 +34,13 @@ pub enum ErrorKind {
 impl ErrorKind {
     /// Returns the kind of the access denial that `reason` spells out, or else `self`.
     pub(crate) fn unless_denial(self, reason: &str) -> Self {
-        let denials = [
-            (denial_prefix::FORBIDDEN, Self::Denied),
-            (denial_prefix::RATE_LIMIT, Self::Unavailable),
-            (denial_prefix::SIZE_LIMIT, Self::Full),
-            (denial_prefix::UNSAFE_CHANGE, Self::Invalid),
-        ];
-        denials.into_iter().find(|(prefix, _)| reason.starts_with(prefix)).map_or(self, |it| it.1)
+        match FrozenText::parse(reason) {
+            Some(FrozenText::Forbidden | FrozenText::Lockout) => Self::Denied,
+            Some(FrozenText::RateLimit(_)) => Self::Unavailable,
+            Some(FrozenText::SizeLimit) => Self::Full,
+            Some(FrozenText::UnsafeChange) => Self::Invalid,
+            _ => self,
+        }
     }
 }
 

@@ -28,8 +28,10 @@
 
 #[doc(hidden)]
 pub mod application;
-#[doc(hidden)]
+#[deprecated(note = "use the `kind()` of the error, or `Denial::from_reason`")]
 pub mod denial_prefix;
+#[doc(hidden)]
+pub mod frozen_text;
 #[doc(hidden)]
 pub mod host_port;
 #[cfg_attr(not(public_api), doc(hidden))]

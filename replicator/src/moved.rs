@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::decision::MOVED_PREFIX;
+use crate::frozen_text::{FrozenText, MOVED};
 use crate::{GroupId, Rejection};
 
 /// A group has rejected a frame, because its namespace is in another group or on the way there.
@@ -28,8 +28,8 @@ impl Moved {
 
     /// Recognises the text of this rejection.
     pub fn from_reason(reason: &str) -> Option<Self> {
-        let number = reason.strip_prefix(MOVED_PREFIX)?.parse().ok()?;
-        Some(Self::to(GroupId::new(number)))
+        let FrozenText::Moved(to) = FrozenText::parse(reason)? else { return None };
+        Some(Self::to(to))
     }
 
     /// Recognises this rejection.
@@ -43,6 +43,6 @@ impl Moved {
 
 impl fmt::Display for Moved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{MOVED_PREFIX}{}", self.to.number())
+        write!(f, "{MOVED}{}", self.to.number())
     }
 }

@@ -6,10 +6,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use quorate_replicator::{ErrorKind, denial_prefix, into_error};
-
-/// Begins the detail of a [lockout](Denial::is_lockout). This text is parsed, and must not change.
-const LOCKOUT: &str = "the rules are from another driver";
+use quorate_replicator::frozen_text::{self, FrozenText, LOCKOUT};
+use quorate_replicator::{ErrorKind, into_error};
 
 /// Why the access policy refused a request. The request changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,14 +35,12 @@ pub enum DenialKind {
 }
 
 impl DenialKind {
-    const ALL: [Self; 4] = [Self::Forbidden, Self::RateLimit, Self::SizeLimit, Self::UnsafeChange];
-
     const fn prefix(self) -> &'static str {
         match self {
-            Self::Forbidden => denial_prefix::FORBIDDEN,
-            Self::RateLimit => denial_prefix::RATE_LIMIT,
-            Self::SizeLimit => denial_prefix::SIZE_LIMIT,
-            Self::UnsafeChange => denial_prefix::UNSAFE_CHANGE,
+            Self::Forbidden => frozen_text::FORBIDDEN,
+            Self::RateLimit => frozen_text::RATE_LIMIT,
+            Self::SizeLimit => frozen_text::SIZE_LIMIT,
+            Self::UnsafeChange => frozen_text::UNSAFE_CHANGE,
         }
     }
 }
@@ -85,20 +81,26 @@ impl Denial {
     /// Returns whether the rules deny all writes since a driver switch or a restore. The message
     /// then names the way out.
     pub fn is_lockout(&self) -> bool {
-        self.message.strip_prefix(self.kind.prefix()).is_some_and(|it| it.starts_with(LOCKOUT))
+        FrozenText::parse(&self.message) == Some(FrozenText::Lockout)
     }
 
     /// Recognises a denial in the reason of an error, such as
     /// [`ProposeError::Invalid`](quorate_replicator::ProposeError::Invalid).
     pub fn from_reason(reason: &str) -> Option<Self> {
-        let kind = DenialKind::ALL.into_iter().find(|kind| reason.starts_with(kind.prefix()))?;
+        let kind = match FrozenText::parse(reason)? {
+            FrozenText::Forbidden | FrozenText::Lockout => DenialKind::Forbidden,
+            FrozenText::RateLimit(_) => DenialKind::RateLimit,
+            FrozenText::SizeLimit => DenialKind::SizeLimit,
+            FrozenText::UnsafeChange => DenialKind::UnsafeChange,
+            _ => return None,
+        };
         Some(Self { kind, message: reason.into() })
     }
 
     /// Returns when a rate limit admits the write, unless other writes use the rate up first.
     pub fn retry_after(&self) -> Option<Duration> {
-        let (_, wait) = self.message.strip_suffix(" ms")?.rsplit_once("; retry in ")?;
-        wait.parse().ok().filter(|_| self.kind == DenialKind::RateLimit).map(Duration::from_millis)
+        let FrozenText::RateLimit(delay) = FrozenText::parse(&self.message)? else { return None };
+        delay
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use quorate_replicator::LogTime;
+use quorate_replicator::frozen_text::RETRY_IN;
 use serde::{Deserialize, Serialize};
 
 use super::denial::{Denial, DenialKind};
@@ -93,7 +94,8 @@ impl Rates {
             Some(until) => *until,
             None if self.occupied.len() < SUBJECTS_MAX => [0; 2],
             None => {
-                let detail = "too many principals and namespaces are writing; retry in 1000 ms";
+                let detail =
+                    format!("too many principals and namespaces are writing{RETRY_IN}1000 ms");
                 return Err(Denial::new(DenialKind::RateLimit, detail));
             }
         };
@@ -102,7 +104,7 @@ impl Rates {
             occupy(until, amount.saturating_mul(SECOND_NS) / rate, now).map_err(|wait| {
                 let wait_ms = wait.div_ceil(MILLISECOND_NS);
                 let detail =
-                    format!("{name} is limited to {rate} {unit} per second; retry in {wait_ms} ms");
+                    format!("{name} is limited to {rate} {unit} per second{RETRY_IN}{wait_ms} ms");
                 Denial::new(DenialKind::RateLimit, detail)
             })
         };

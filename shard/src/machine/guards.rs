@@ -10,6 +10,7 @@
 //! That keeps the history equal to that of releases without guards.
 
 use quorate_replicator::application::Application;
+use quorate_replicator::frozen_text::NOT_ACTIVE;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, Outcomes, RestoreError,
     StateMachine,
@@ -20,7 +21,6 @@ use crate::access::{self, Permission, SizeLimits, Verifier, operation_of};
 use crate::group::group_query;
 use crate::group::protocol_probe;
 use crate::state::apply::TypeOperation;
-use crate::state::catalog::NOT_ACTIVE;
 use crate::state::registry::Type;
 use crate::state::request::check_protocol;
 use crate::state::wire::{ANNOUNCE, ANNOUNCE_SHAPES, DEFINE, MARKED_FROM_PROTOCOL, TYPES};

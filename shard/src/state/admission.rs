@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 
 use quorate_replicator::ShardKey;
+use quorate_replicator::frozen_text::NOT_ACTIVE;
 
-use super::catalog::{Definition, GroupTypes, NOT_ACTIVE};
+use super::catalog::{Definition, GroupTypes};
 use super::fields::{Fields, TRIALS_MAX, Without, is_blank};
 use super::registry::{Registry, Type};
 use super::request::{check_protocol, check_received};

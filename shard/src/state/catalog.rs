@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_replicator::application::DroppedFields;
+use quorate_replicator::frozen_text::NOT_ACTIVE;
 use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
 
@@ -15,9 +16,6 @@ use super::encoding::unstable::Unstable;
 use super::schema::Schema;
 use super::variants;
 use crate::envelope;
-
-/// Begins the refusal of a command that the group may accept later.
-pub(crate) const NOT_ACTIVE: &str = "not active yet: ";
 
 /// The protocol version from which a group has the marked encoding, shapes and migrations.
 pub const MARKED_FROM_PROTOCOL: u8 = 5;

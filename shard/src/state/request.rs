@@ -3,12 +3,13 @@
 //! The caller first sends the marked encoding. If a node refuses that, or one of the fields, the
 //! caller sends a form that the node can read, but only if that form means the same.
 
+use quorate_replicator::frozen_text::{FrozenText, LACKS_FIELD, NOT_ACTIVE};
 use quorate_replicator::msgpack::Outline;
 use quorate_replicator::{Error, ErrorKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::catalog::{MARKED_FROM_PROTOCOL, NOT_ACTIVE};
+use super::catalog::MARKED_FROM_PROTOCOL;
 use super::codecs::Codec;
 use super::encoding::draft::Draft;
 use super::encoding::{Encoding, difference};
@@ -16,9 +17,6 @@ use super::fields::{Fields, Without, is_blank};
 
 /// Callers of release 0.1.2 recognise this part of a refusal, so it must not change.
 const NEEDS_PROTOCOL: &str = "it needs protocol version 5, so upgrade all nodes";
-
-/// Precedes the name of a field in a refusal. It must not change.
-pub(super) const LACKS_FIELD: &str = "the program of the node lacks the field `";
 
 /// A hash table is very unlikely to keep its order through this many decodings.
 const DECODINGS_AS_PROOF: usize = 64;
@@ -103,8 +101,8 @@ impl Request {
     /// Leaves out the field that a node names in its `reason` for a refusal, if the field has its
     /// default. Returns whether it could, or `None` if the refusal names no field.
     pub fn omit_lacking_field(&mut self, reason: &str) -> Option<bool> {
-        let (_, name) = reason.split_once(LACKS_FIELD)?;
-        Some(self.without(name.trim_end_matches('`')).map(|bytes| self.bytes = bytes).is_some())
+        let FrozenText::LacksField(name) = FrozenText::parse(reason)? else { return None };
+        Some(self.without(name).map(|bytes| self.bytes = bytes).is_some())
     }
 
     /// Changes the encoding, if the request then means the same. Returns whether it could.

@@ -5,12 +5,13 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use quorate_replicator::frozen_text::FrozenText;
 use quorate_replicator::{Error, ErrorKind, NodeId};
 use serde::Serialize;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
 pub use super::catalog::MARKED_FROM_PROTOCOL;
-use super::catalog::{Definition, NOT_ACTIVE, Shape, Summary};
+use super::catalog::{Definition, Shape, Summary};
 pub use super::effect_id::EffectId;
 pub use super::encoding::spelling::is_negative_zero;
 pub use super::encoding::{Encoding, decode, decode_request};
@@ -161,7 +162,7 @@ pub fn activation<T: Replicated>() -> Bytes {
 
 /// Returns whether a command was refused for a `reason` that ends with an activation.
 pub fn is_not_active(reason: &str) -> bool {
-    reason.starts_with(NOT_ACTIVE)
+    FrozenText::parse(reason) == Some(FrozenText::NotActive)
 }
 
 /// Returns the operation of a command.

@@ -507,6 +507,8 @@ pub(super) struct Scan<'a> {
     pub(super) seed: u32,
 }
 
+const WRONG_CHECKSUM: &str = "the checksum of a block is wrong";
+
 #[derive(Debug)]
 struct Scanned {
     end: End,
@@ -547,8 +549,7 @@ impl Scan<'_> {
                 break "the block is out of order";
             }
             if !check_runs(self.seed, &header, &payload) {
-                // A planted bug in `check_tail` matches "checksum", so that word must stay.
-                break "the checksum of a block is wrong";
+                break WRONG_CHECKSUM;
             }
             let at_start = end.offset == SECTOR as u64;
             if (header.kind == BlockKind::Head) != at_start {
@@ -690,7 +691,7 @@ impl Scan<'_> {
         let end = &found.end;
         planted!(DamageIsTornTail, return Ok(()));
         let was_durable = end.next_lsn <= opening.durable_lsn;
-        planted!(TornTailIsDamage, was_durable = was_durable || found.why.contains("checksum"));
+        planted!(TornTailIsDamage, was_durable = was_durable || found.why == WRONG_CHECKSUM);
         if was_durable {
             let what = format!(
                 "{}, but block {} is known to have been durable",

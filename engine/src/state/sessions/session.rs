@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::hint::black_box;
 
+use quorate_replicator::frozen_text::{FORGOTTEN, FrozenText};
 use quorate_replicator::limits::{REFUSAL_BYTES_MAX, REPLY_KEPT_BYTES_MAX};
 use quorate_replicator::planted;
 use quorate_replicator::{Frame, GroupId, LogTime, Position, Rejection, Resource};
@@ -261,9 +262,6 @@ impl Session {
 /// reply per unsettled serial.
 const SHORT_REPLY_BYTES: usize = 60;
 
-/// Replaces an evicted refusal reason. This text is stored and compared, so it must not change.
-const FORGOTTEN: &str = "forgotten";
-
 /// Returns a rejection with `reason`, truncated to the retained length.
 fn refused(mut reason: String) -> Rejection {
     reason.truncate(reason.floor_char_boundary(REFUSAL_BYTES_MAX));
@@ -276,8 +274,11 @@ impl Decided {
         match &self.outcome {
             Outcome::Accepted(reply) => reply.map_or(0, Span::len),
             Outcome::Rejected(rejection) => match &**rejection {
-                // The placeholder cannot be evicted, so it counts as zero bytes.
-                Rejection::Refused { reason } if reason != FORGOTTEN => reason.len(),
+                Rejection::Refused { reason } => match FrozenText::parse(reason) {
+                    // The placeholder cannot be evicted, so it counts as zero bytes.
+                    Some(FrozenText::Forgotten) => 0,
+                    _ => reason.len(),
+                },
                 _ => 0,
             },
         }

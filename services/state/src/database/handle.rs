@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_replicator::frozen_text::FrozenText;
 use quorate_replicator::own_disk::Answer;
 use quorate_replicator::{
     Attempt, Bytes, Consistency, Cursor, Error, ErrorKind, ProposeError, Rejection, Scope,
@@ -19,7 +20,7 @@ use serde_bytes::ByteBuf;
 
 use super::contract::Database;
 use super::outline::Outline;
-use super::queries::{Queries, TOO_SLOW};
+use super::queries::Queries;
 use super::wire::{WITH_POSITION, body, payload};
 use crate::adapter::Adapter;
 use crate::commands::{Commands, cursor_after};
@@ -225,10 +226,10 @@ impl<D: Database> Handle<D> {
                 Answer::Encoded(answer) => Ok(answer),
                 Answer::Invalid(problem) if adapter.adapt(&mut query, &problem).await => continue,
                 Answer::Invalid(problem) => Err(Error::new(ErrorKind::Invalid, problem)),
-                Answer::Failed(problem) if problem.starts_with(TOO_SLOW) => {
-                    Err(Error::new(ErrorKind::Unavailable, problem))
-                }
-                Answer::Failed(problem) => Err(Error::new(ErrorKind::Fault, problem)),
+                Answer::Failed(problem) => Err(match FrozenText::parse(&problem) {
+                    Some(FrozenText::TooSlow) => Error::new(ErrorKind::Unavailable, problem),
+                    _ => Error::new(ErrorKind::Fault, problem),
+                }),
             };
         }
     }

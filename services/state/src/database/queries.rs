@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use quorate_replicator::frozen_text::TOO_SLOW;
 use quorate_replicator::own_disk::{Answer, Readers};
 use quorate_replicator::{Bytes, ReadError, Replicator, ShardKey};
 use quorate_shard::kv::ReadOptions;
@@ -15,9 +16,6 @@ const QUERIES_MAX: usize = 16;
 /// Maximum number of threads for queries. A query keeps its thread until it ends, even if its
 /// caller has given up.
 const THREADS_MAX: usize = 64;
-
-/// Begins the failure of a query that has run out of time. Clients recognise it.
-pub(super) const TOO_SLOW: &str = "the query has timed out";
 
 /// Answers queries, in this process or through another node.
 #[async_trait]
