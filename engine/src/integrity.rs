@@ -45,8 +45,7 @@ pub(crate) use self::condition::{Condition, STATE_LOST};
 use self::confirmation::Confirmation;
 pub(crate) use self::event::{BatchPanic, Event};
 use self::gate::Gate;
-pub(crate) use self::note::SKIPPED;
-pub use self::note::{Note, Obstacle, Panic, Skip};
+pub use self::note::{Note, Obstacle, Panic};
 pub(crate) use self::peer_message::PeerMessage;
 use self::skip_vote::SkipVote;
 pub use self::stopped::FaultKind;
@@ -55,6 +54,7 @@ use crate::checkpoints::Checkpoints;
 use crate::engine_loop::EngineLoop;
 use crate::log::progress::LogProgress;
 use crate::state::GroupState;
+use crate::state::skip::Skip;
 use crate::status::Status;
 use crate::time::deadline::sooner;
 

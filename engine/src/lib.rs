@@ -63,7 +63,7 @@ pub use frames::shared_links::SharedLinks;
 pub use hand_over::{HandOver, HandOverError, Inheritance};
 pub use integrity::FaultKind;
 #[doc(hidden)]
-pub use integrity::{Note, Obstacle, Panic, Skip};
+pub use integrity::{Note, Obstacle, Panic};
 #[doc(hidden)]
 pub use job::rewind::ReadLog;
 pub use log::backlog::Backlog;
@@ -96,4 +96,5 @@ pub use subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 pub use {
     core::Duties,
     job::{FinishedJob, MachineJob},
+    state::skip::Skip,
 };

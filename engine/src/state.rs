@@ -12,6 +12,7 @@ pub(crate) mod omissions;
 mod origin;
 pub(crate) mod other_outcomes;
 pub(crate) mod sessions;
+pub(crate) mod skip;
 mod skipping;
 
 use std::collections::BTreeMap;
@@ -35,12 +36,12 @@ use crate::checkpoints::compaction::{Extent, Piece};
 use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::frames::content::{Content, PayloadHash};
 use crate::frames::hashed_frame::HashedFrame;
-use crate::integrity::{SKIPPED, Skip};
 use crate::panics::catch_panic;
 use crate::start::StoredCheckpoint;
 use crate::state::frame_outcome::FrameOutcome;
 use crate::state::history::History;
 use crate::state::sessions::{Lookup, SessionLimits, Sessions};
+use crate::state::skip::{SKIPPED, Skip};
 
 /// The epoch of a group that was never switched or restored.
 pub(crate) const FIRST_EPOCH: u32 = 1;

@@ -40,7 +40,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use backend::FileBackend;
 pub use error::CheckpointError;
-pub use file::CheckpointMode;
+pub use file::{CHECKPOINT_DIR, CheckpointMode};
 pub use meta::CheckpointMeta;
 pub use pin::Pin;
 pub use reader::PairReader;
@@ -51,7 +51,7 @@ pub use summary::{Summary, Tally};
 pub use tables::Changes;
 
 use crate::disk::{is_exhausted, remove_if_exists};
-use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode, Recovered};
+use crate::{Disk, Group, Index, OpenMode, Recovered};
 use database::Database;
 use error::WRONG_PAIRS;
 use file::{

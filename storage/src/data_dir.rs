@@ -36,7 +36,6 @@ use std::io;
 use std::sync::Arc;
 
 pub use error::{DataDirError, Hex};
-pub use files::CHECKPOINT_DIR;
 pub use manifest::Identity;
 pub use mending::{DamagedCheckpoint, Examination, StateSource};
 pub use restore::EmptyDir;
@@ -45,7 +44,9 @@ pub use scrubber::{Findings, Scrubber};
 use crate::disk::{Fence, Fenced, Retrying, SubdirDisk, list_if_exists};
 use crate::inventory::{GUARD_DIR, Inventory};
 use crate::set_aside::SetAside;
-use crate::{Disk, Group, Index, LOG_DIR, Log, LogConfig, LogMode, Opening, Recovered};
+use crate::{
+    CHECKPOINT_DIR, Disk, Group, Index, LOG_DIR, Log, LogConfig, LogMode, Opening, Recovered,
+};
 use error::disk_error;
 use files::{SWITCHED, data_path};
 use manifest::{

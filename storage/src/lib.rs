@@ -30,12 +30,12 @@ mod shell;
 #[doc(hidden)]
 pub use checkpoint::FileBackend;
 pub use checkpoint::{
-    Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite,
-    PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
+    CHECKPOINT_DIR, Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore,
+    CheckpointWrite, PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
 };
 pub use data_dir::{
-    CHECKPOINT_DIR, DamagedCheckpoint, DataDir, DataDirError, DataMode, EmptyDir, Examination,
-    Findings, Hex, Identity, Scrubber, StateSource,
+    DamagedCheckpoint, DataDir, DataDirError, DataMode, EmptyDir, Examination, Findings, Hex,
+    Identity, Scrubber, StateSource,
 };
 pub use disk::{Disk, DiskFile, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES};
 #[cfg(feature = "sim-disk")]

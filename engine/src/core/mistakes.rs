@@ -11,10 +11,11 @@ use crate::calls::responders::{Answer, Responder, Responders};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::database::Stamp;
 use crate::effects::Effects;
-use crate::integrity::{Action, BatchPanic, Event, Integrity, Note, Replica, Skip, Stopped};
+use crate::integrity::{Action, BatchPanic, Event, Integrity, Note, Replica, Stopped};
 use crate::job::rewind::{ReadLog, Rewind};
 use crate::job::{MachineJob, Work};
 use crate::state::GroupState;
+use crate::state::skip::Skip;
 
 #[doc(hidden)]
 impl<C: Responders> HostCore<C> {

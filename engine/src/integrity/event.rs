@@ -6,10 +6,11 @@ use quorate_replicator::application::Review;
 use quorate_storage::Index;
 
 use super::condition::Change;
-use super::{Action, Condition, FaultKind, Integrity, Note, PeerMessage, Replica, Skip, Stopped};
+use super::{Action, Condition, FaultKind, Integrity, Note, PeerMessage, Replica, Stopped};
 use crate::calls::completion::ResponderId;
 use crate::effects::CheckpointJob;
 use crate::state::apply::ApplyError;
+use crate::state::skip::Skip;
 
 pub(crate) enum Event {
     /// The shell has passed the stored note, before the first turn.

@@ -8,10 +8,11 @@ use super::condition::{Change, HaltPhase};
 use super::peer_message::Standing;
 use super::skip_vote::{Next, SkipVote};
 use super::{
-    Action, BatchPanic, Condition, FaultKind, Integrity, Panic, PeerMessage, Replica, Skip, Stopped,
+    Action, BatchPanic, Condition, FaultKind, Integrity, Panic, PeerMessage, Replica, Stopped,
 };
 use crate::log::progress::LogProgress;
 use crate::panics::panic_at;
+use crate::state::skip::Skip;
 
 /// How many skipped steps a node remembers for members that were down at the time.
 const SKIPPED_KEPT: usize = 64;

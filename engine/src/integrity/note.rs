@@ -4,13 +4,11 @@
 //! The order of the fields is stored, and must not change.
 
 use quorate_driver_api::msgpack;
-use quorate_replicator::application::Step;
-use quorate_replicator::{NodeId, Position};
+use quorate_replicator::NodeId;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
-/// The reason for which a skipped command is rejected. It is hashed, and must not change.
-pub(crate) const SKIPPED: &str = "an operator has skipped this command, because it panics";
+use crate::state::skip::Skip;
 
 /// A node's durable record of one group's panics and state mismatches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,15 +34,6 @@ pub struct Note {
     pub is_copy: bool,
     /// How the node found out that its disk has lost entries. It must never vote again.
     pub lost_entries: Option<String>,
-}
-
-/// Identifies a step of a batch, so that it can be skipped.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Skip {
-    /// The position by which operators refer to the step. A deadline or a migration is not a frame,
-    /// so it uses the highest possible slot.
-    pub position: Position,
-    pub(crate) step: Step,
 }
 
 /// A step that panics.

@@ -10,9 +10,9 @@ use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
 use super::Action;
-use super::note::Skip;
 use crate::effects::Sent;
 use crate::peers::wire::Packet;
+use crate::state::skip::Skip;
 
 const HEAD: &[u8] = b"\xffnotice";
 

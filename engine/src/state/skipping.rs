@@ -1,13 +1,13 @@
-//! Leaves out the steps that the members have agreed to [skip](crate::integrity).
+//! Leaves out the steps that the members have agreed to skip.
 
 use quorate_replicator::RestoreError;
 use quorate_replicator::application::{Application, Step};
 use quorate_storage::{CheckpointMeta, Index};
 
 use super::origin::Origin;
+use super::skip::Skip;
 use super::{FIRST_EPOCH, GroupState};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
-use crate::integrity::Skip;
 
 impl GroupState {
     pub(crate) fn application(&mut self) -> Option<&mut dyn Application> {

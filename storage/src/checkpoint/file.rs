@@ -13,7 +13,10 @@ use super::page_sums::PageSums;
 use super::summary::Summary;
 use super::tables::{META, META_KEY, create_tables};
 use crate::disk::{Fence, open_if_exists, remove_if_exists};
-use crate::{CHECKPOINT_DIR, Disk, DiskFile, Group, OpenMode};
+use crate::{Disk, DiskFile, Group, OpenMode};
+
+/// The directory that holds the checkpoints.
+pub const CHECKPOINT_DIR: &str = "checkpoint";
 
 /// The progress that a repair by redb reports once all checksums have matched.
 const PROGRESS_AFTER_CHECKSUMS: f64 = 0.6;

@@ -5,10 +5,7 @@ use std::io;
 
 use crate::disk::{list_if_exists, read_sectors};
 use crate::inventory::{GUARD_DIR, GUARD_SUBDIR, INVENTORY_DIR, is_small_file};
-use crate::{Disk, LOG_DIR, OpenMode, set_aside};
-
-/// The directory that holds the checkpoints.
-pub const CHECKPOINT_DIR: &str = "checkpoint";
+use crate::{CHECKPOINT_DIR, Disk, LOG_DIR, OpenMode, set_aside};
 
 /// The name prefix of the directories that driver switches create. Stored; must not change.
 pub(super) const SWITCHED: &str = "switched-";

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use super::DataDir;
-use super::files::{self, CHECKPOINT_DIR, data_path};
+use super::files::{self, data_path};
 use super::manifest::MANIFEST;
 use crate::disk::{SubdirDisk, list_if_exists};
-use crate::{Disk, Group, Index};
+use crate::{CHECKPOINT_DIR, Disk, Group, Index};
 
 impl DataDir {
     /// Returns a function that copies the checkpoint of a group, which is at the given index, into

@@ -7,10 +7,10 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use super::error::{DataDirError, disk_error};
-use super::files::{self, CHECKPOINT_DIR};
+use super::files;
 use super::manifest::{Identity, Manifest, read_manifest, write_manifest};
 use super::{DataDir, DataMode, check_empty, check_names, lock};
-use crate::Disk;
+use crate::{CHECKPOINT_DIR, Disk};
 
 /// The lock of a directory that had no data; made by [`DataDir::lock_empty`].
 #[derive(Debug)]

@@ -1,7 +1,8 @@
 //! The files of a crate do not import each other in a cycle, so they can be read in order.
 //!
 //! Parent and child modules count like any two files. An import through a re-export counts for the
-//! file that defines the item. Test code, glob imports and paths inside macros are ignored.
+//! file that defines the item. From outside, it also counts for the module that re-exports it,
+//! because the reader enters there. Test code, glob imports and paths inside macros are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -126,9 +127,9 @@ impl Crate {
         self.0.insert(path, module);
     }
 
-    /// Returns the module that defines the item at `path` as seen from `from`. Returns `None` for
-    /// local items and those of other crates.
-    fn resolve(&self, from: &[String], path: &[String]) -> Option<Segments> {
+    /// Returns the modules that re-export the item at `path` as seen from `from`, and then the one
+    /// that defines it. Returns none for local items and those of other crates.
+    fn resolve(&self, from: &[String], path: &[String]) -> Vec<Segments> {
         let mut at = from.to_vec();
         for (position, segment) in path.iter().enumerate() {
             let module = &self.0[&at];
@@ -142,20 +143,30 @@ impl Crate {
                     at.push(segment.clone());
                 }
                 (_, Some(imported)) => {
-                    return self.resolve(&at, &[imported, &path[position + 1..]].concat());
+                    let mut modules =
+                        self.resolve(&at, &[imported, &path[position + 1..]].concat());
+                    if !modules.is_empty() {
+                        modules.insert(0, at);
+                    }
+                    return modules;
                 }
                 (_, None) => break,
             }
         }
-        (at != from).then_some(at)
+        Vec::from_iter((at != from).then_some(at))
     }
 
     /// Returns the files in or between cycles, each with its imports among them.
     fn cycles(&self) -> BTreeMap<&Path, BTreeSet<&Path>> {
         let mut edges = BTreeSet::new();
         for (path, module) in &self.0 {
-            let targets = module.mentions.iter().filter_map(|it| self.resolve(path, it));
-            edges.extend(targets.map(|target| (&*module.file, &*self.0[&target].file)));
+            for mention in &module.mentions {
+                let mut targets = self.resolve(path, mention);
+                let definition = targets.pop();
+                targets.retain(|exporter| !path.starts_with(exporter));
+                let files = targets.into_iter().chain(definition).map(|it| &*self.0[&it].file);
+                edges.extend(files.map(|file| (&*module.file, file)));
+            }
         }
         // Peel off files that import nothing or that nothing imports, until only cycles remain.
         loop {
@@ -193,8 +204,9 @@ fn files_of_a_crate_form_no_import_cycle() {
 fn cycles_are_found_through_parents_and_re_exports() {
     let cycle_size = |a: &str, b: &str| {
         let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("b")).unwrap();
         let root = "mod a; mod b; pub use a::A; pub struct Root; fn run() { b::run() }";
-        for (name, text) in [("lib.rs", root), ("a.rs", a), ("b.rs", b)] {
+        for (name, text) in [("lib.rs", root), ("a.rs", a), ("b.rs", b), ("b/c.rs", "")] {
             fs::write(directory.path().join(name), text).unwrap();
         }
         let mut modules = Crate::default();
@@ -204,6 +216,8 @@ fn cycles_are_found_through_parents_and_re_exports() {
     assert_eq!(cycle_size("", "use crate::A;"), 0);
     assert_eq!(cycle_size("use crate::b::{self, B};", "use crate::A;"), 2);
     assert_eq!(cycle_size("fn f() { super::b::run() }", "struct B(Vec<crate::a::A>);"), 2);
+    assert_eq!(cycle_size("use crate::b::C;", "mod c; pub use c::C; use crate::A;"), 2);
+    assert_eq!(cycle_size("use crate::b::C;", "mod c; pub use c::C;"), 0);
     assert_eq!(cycle_size("use super::Root;", "use crate::A;"), 3);
     assert_eq!(cycle_size("#[cfg(test)] mod tests { use crate::b::B; }", "use crate::A;"), 0);
 }
