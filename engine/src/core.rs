@@ -53,7 +53,7 @@ use crate::frames::candidate;
 use crate::frames::forwarding::Forwarder;
 use crate::frames::pool::Pool;
 use crate::frames::shared_links::SharedLinks;
-use crate::integrity::{Condition, Event, FaultKind, Integrity, Stopped, digesting};
+use crate::integrity::{Condition, Event, FaultKind, Integrity, Note, Stopped, digesting};
 use crate::job::{Jobs, Work};
 use crate::log::progress::LogProgress;
 use crate::meter::Meter;
@@ -99,7 +99,10 @@ pub struct HostCore<C: Responders> {
     jobs: Jobs,
     /// Decides whether the replica may serve.
     integrity: Integrity,
-    /// Two [`Duties`] that the shell has not taken yet.
+    /// The newest note that the integrity has asked to store.
+    note: Option<Box<Note>>,
+    /// Three [`Duties`] that the shell has not taken yet.
+    wants_note: bool,
     wants_approval: bool,
     wants_rewind: bool,
     /// The duty to keep a checkpoint, once it has arisen.
@@ -146,6 +149,9 @@ impl<C: Responders> HostCore<C> {
             self.react(Event::Failed(FaultKind::Panic, cause), effects);
             false
         });
+        if self.integrity.keeps_notes() {
+            self.store_changed_note(effects);
+        }
         self.responders.flush(&mut effects.answers);
         again
     }

@@ -145,7 +145,12 @@ impl Integrity {
         !self.actions.is_empty()
     }
 
-    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
+    /// Returns the pending actions. A changed note is stored before all others.
+    pub(crate) fn take_actions(&mut self, replica: Replica<'_>) -> Vec<Action> {
+        if self.update_note(replica) {
+            self.is_note_changed = false;
+            self.actions.insert(0, Action::StoreNote(Box::new(self.note.clone())));
+        }
         std::mem::take(&mut self.actions)
     }
 

@@ -50,10 +50,9 @@ impl<C: Responders> HostCore<C> {
     /// `effects`.
     #[inline]
     pub fn take_duties(&mut self, effects: &Effects<C>) -> Duties {
-        let note = self.integrity.take_note(self.state.applied(), &self.status);
         let checkpoint = effects.checkpoint.as_ref();
         Duties {
-            note: note.map(|note| Box::new(note.clone())),
+            note: self.note.take_if(|_| std::mem::take(&mut self.wants_note)),
             reads_approval: std::mem::take(&mut self.wants_approval),
             rewinds: std::mem::take(&mut self.wants_rewind),
             keeps_checkpoint: self.wants_copy.as_mut().is_some_and(std::mem::take),
@@ -65,7 +64,7 @@ impl<C: Responders> HostCore<C> {
 
     #[deprecated(note = "use `take_duties`")]
     pub fn take_note(&mut self) -> Option<&Note> {
-        self.integrity.take_note(self.state.applied(), &self.status)
+        self.note.as_deref().filter(|_| std::mem::take(&mut self.wants_note))
     }
 
     #[deprecated(note = "use `take_duties`")]

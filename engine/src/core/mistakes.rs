@@ -161,10 +161,20 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
+    /// Stores a note that has changed without another action, as by applying a batch.
+    pub(super) fn store_changed_note(&mut self, effects: &mut Effects<C>) {
+        let (integrity, replica) = self.split();
+        if integrity.update_note(replica) {
+            self.perform_actions(effects);
+        }
+    }
+
     #[cold]
     fn perform_actions(&mut self, effects: &mut Effects<C>) {
-        for action in self.integrity.take_actions() {
+        let (integrity, replica) = self.split();
+        for action in integrity.take_actions(replica) {
             match action {
+                Action::StoreNote(note) => (self.note, self.wants_note) = (Some(note), true),
                 Action::Send(sent) => effects.sends.push(sent),
                 Action::Answer(responder, answer) => {
                     self.responders.completed.push(Completion::Admin(responder, answer));

@@ -127,6 +127,8 @@ impl<C: Responders> HostCore<C> {
             state,
             jobs: Jobs::default(),
             integrity: Integrity::new(setup),
+            note: None,
+            wants_note: false,
             wants_approval: false,
             wants_rewind: false,
             shell_fault: FaultKind::Other,

@@ -2,13 +2,16 @@
 
 use quorate_replicator::AdminError;
 
-use super::Stopped;
+use super::{Note, Stopped};
 use crate::calls::completion::ResponderId;
 use crate::effects::{CheckpointJob, Sent};
 
 /// The core performs actions in their order.
 #[derive(Debug)]
 pub(crate) enum Action {
+    /// Store the changed note. This comes first, so that no peer or caller learns of something that
+    /// a restart would forget.
+    StoreNote(Box<Note>),
     Send(Sent),
     Answer(ResponderId, Result<(), AdminError>),
     /// Fail the pending proposals.

@@ -12,6 +12,7 @@ use crate::effects::CheckpointJob;
 use crate::state::apply::ApplyError;
 use crate::state::skip::Skip;
 
+#[derive(Debug)]
 pub(crate) enum Event {
     /// The shell has passed the stored note, before the first turn.
     Restarted(Box<Note>),
@@ -58,6 +59,7 @@ impl From<ApplyError> for Event {
     }
 }
 
+#[derive(Debug)]
 pub(crate) struct BatchPanic {
     pub(crate) index: Index,
     pub(crate) message: String,

@@ -1,6 +1,5 @@
 //! What a replica must remember about panics and differences across a restart.
 //!
-//! The shell stores the note before it performs any other effect of the turn that has changed it.
 //! The order of the fields is stored, and must not change.
 
 use quorate_driver_api::msgpack;

@@ -4,24 +4,25 @@ use quorate_replicator::planted;
 use quorate_storage::Index;
 
 use super::condition::Change;
-use super::{Integrity, Note, Panic};
-use crate::status::Status;
+use super::{Integrity, Note, Panic, Replica};
 
 impl Integrity {
     pub(crate) const fn keeps_notes(&self) -> bool {
         self.keeps_notes
     }
 
-    /// Returns the note if it has changed.
-    pub(crate) fn take_note(&mut self, applied: Index, status: &Status) -> Option<&Note> {
+    /// Removes from the note what the applied batches have settled, and adds the current ties.
+    /// Returns whether the note must be stored.
+    #[inline]
+    pub(crate) fn update_note(&mut self, Replica { state, status, .. }: Replica<'_>) -> bool {
         let Note { panic, incomplete, .. } = &self.note;
         let halted_at = incomplete.or_else(|| Some(panic.as_ref()?.skip.position.index));
-        if halted_at.is_some_and(|index| index <= applied) {
+        if halted_at.is_some_and(|index| index <= state.applied()) {
             let note = self.change_note();
             (note.panic, note.incomplete) = (None, None);
         }
         self.is_note_changed |= self.comparison.update_note(&mut self.note, status);
-        std::mem::take(&mut self.is_note_changed).then_some(&self.note)
+        self.is_note_changed
     }
 
     pub(super) const fn change_note(&mut self) -> &mut Note {

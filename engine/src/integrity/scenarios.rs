@@ -1,14 +1,16 @@
 //! Runs the scripts in `scenarios/` on node 1 of a group.
 //!
 //! A line has a command of [`Script::run`], then `=>` and its result after one turn: the condition,
-//! the actions, and in braces the note if it has changed. Reports of the history are left out.
+//! and the actions in their order. A note to store is shown in braces. Reports of the history are
+//! left out.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
 
 use quorate_driver_api::{Deliver, Engine as _, Output, ProtocolVersion};
-use quorate_replicator::LogTime;
 use quorate_replicator::application::{Digests, Step};
+use quorate_replicator::{LogTime, NodeId};
 use quorate_storage::{Body, Index};
 
 use super::condition::Dispute;
@@ -25,7 +27,7 @@ const PANICS_AT: Index = 2;
 
 #[test]
 fn scripts_give_their_results() {
-    let (mut lines, mut failures) = (0, String::new());
+    let (mut unused, mut failures) = (events(), String::new());
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/integrity/scenarios");
     for path in fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()) {
         let (text, mut script) = (fs::read_to_string(&path).unwrap(), Script::start(&[]));
@@ -39,10 +41,19 @@ fn scripts_give_their_results() {
             if result != expected {
                 failures += &format!("\n{}:{number}: {command} => {result}", path.display());
             }
-            lines += 1;
+            script.handled.drain(..).for_each(|event| _ = unused.remove(&event));
         }
     }
-    assert!(lines > 0 && failures.is_empty(), "these lines give other results:{failures}");
+    assert!(failures.is_empty(), "these lines give other results:{failures}");
+    assert!(unused.is_empty(), "no script has these events: {unused:?}");
+}
+
+/// Returns the names of all events. They come from the source, so that a new one needs a script.
+fn events() -> BTreeSet<String> {
+    let (_, rest) = include_str!("event.rs").split_once("enum Event {").unwrap();
+    let lines = rest.lines().take_while(|line| *line != "}").map(str::trim);
+    let names = lines.filter(|line| line.starts_with(char::is_uppercase));
+    names.map(|line| variant(&format_args!("{line}"))).collect()
 }
 
 struct Script {
@@ -55,6 +66,8 @@ struct Script {
     log: LogProgress,
     checkpoints: Checkpoints,
     stored: Note,
+    /// The names of the events of the current line.
+    handled: Vec<String>,
     now: Now,
 }
 
@@ -88,6 +101,7 @@ impl Script {
             log: LogProgress::new(1, &[], false),
             checkpoints: Checkpoints::new(schedule, "".into()),
             stored: Note::default(),
+            handled: Vec::new(),
             now,
         }
     }
@@ -104,7 +118,15 @@ impl Script {
             }
             ["turn"] => {}
             ["wait", ms, "ms"] => self.now += Now::from_millis(ms.parse().unwrap()),
-            ["apply"] => drop(self.state.apply(index + 1, LogTime::ZERO, std::iter::empty())),
+            ["apply"] => {
+                self.state.apply(index + 1, LogTime::ZERO, std::iter::empty());
+                let (now, (integrity, replica)) = (self.now, self.split());
+                integrity.batches_applied(now, replica);
+            }
+            [peer, "is", how @ ("up" | "down")] => {
+                self.handle(Event::Peer { node: named(peer), is_up: how == "up" });
+            }
+            [from, "has", "no", "state"] => self.receive(from, &PeerMessage::Stateless),
             [from, "has", which, "history"] => {
                 let own = self.state.history_hash().history;
                 let hash = if which == "same" { own } else { [7; 32] };
@@ -133,6 +155,11 @@ impl Script {
                 self.checkpoints.finish(self.now, index);
                 self.handle(Event::CheckpointStored(index));
             }
+            ["rejected"] => {
+                self.checkpoints.schedule.abandon();
+                self.handle(Event::CheckpointRejected("it is not read back".into()));
+            }
+            ["lose", "entries"] => self.handle(Event::EntriesLost("the log is short".into())),
             ["compare"] => self.handle(Event::ComparisonRequested(ResponderId(0), LATER)),
             ["backup"] => self.handle(Event::ConfirmationRequested(ResponderId(0), LATER)),
             ["panic", "in", code] => {
@@ -168,6 +195,7 @@ impl Script {
     }
 
     fn handle(&mut self, event: Event) {
+        self.handled.push(variant(&event));
         let (integrity, replica) = self.split();
         integrity.handle(event, replica);
         if integrity.condition.is_halted() {
@@ -176,7 +204,7 @@ impl Script {
     }
 
     fn receive(&mut self, from: &str, message: &PeerMessage) {
-        let (now, from) = (self.now, node(from[1..].parse().unwrap()));
+        let (now, from) = (self.now, named(from));
         self.handle(Event::Received { now, from, message: message.encode() });
     }
 
@@ -187,14 +215,18 @@ impl Script {
                 event(integrity, now, replica);
             }
         }
-        let mut words = vec![show_condition(integrity)];
-        words.extend(integrity.take_actions().iter().filter_map(show_action));
-        if let Some(note) = self.integrity.take_note(self.state.applied(), &self.status) {
-            words.push(show_note(note));
-            self.stored = note.clone();
+        let (mut words, actions) =
+            (vec![show_condition(integrity)], integrity.take_actions(replica));
+        words.extend(actions.iter().filter_map(show_action));
+        if let Some(Action::StoreNote(note)) = actions.first() {
+            self.stored.clone_from(note);
         }
         words.join(" ")
     }
+}
+
+fn named(name: &str) -> NodeId {
+    node(name[1..].parse().unwrap())
 }
 
 fn state(applied: Index) -> GroupState {
@@ -232,6 +264,7 @@ fn show_action(action: &Action) -> Option<String> {
                 other => format!("Send({})", variant(&other)),
             }
         }
+        Action::StoreNote(note) => show_note(note),
         Action::Answer(_, answer) => format!("Answer({})", variant(answer)),
         other => variant(other),
     })
@@ -247,6 +280,7 @@ fn show_note(note: &Note) -> String {
         (note.outvoted.is_some(), "outvoted"),
         (!note.ties.is_empty(), "ties"),
         (note.is_copy, "copy"),
+        (note.lost_entries.is_some(), "lost"),
     ];
     let words = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, word)| word.into());
     let obstacle = panic.and_then(|it| it.obstacle).as_ref().map(variant);
