@@ -6,6 +6,8 @@ mod client;
 mod cold;
 mod extension;
 mod fork;
+#[path = "../support/harness.rs"]
+mod harness;
 mod history;
 mod hostile;
 mod idempotency;

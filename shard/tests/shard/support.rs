@@ -4,20 +4,19 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use proptest::test_runner::Config as ProptestConfig;
 use quorate_conformance::budget;
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_replicator::{
-    Batch, BatchFrame, Bytes, CheckpointReader, Commit, Consistency, Decision, Frame, FrameId,
-    FrameRole, GroupId, LogTime, Outcomes, Pair, Pinned, Position, ProposeError, ReadError, Reply,
-    RestoreError, SessionId, ShardKey, StateMachine, Timeline,
+    Bytes, Commit, Consistency, Decision, Frame, FrameId, FrameRole, LogTime, Pinned, Position,
+    ProposeError, ReadError, Reply, ShardKey,
 };
-use quorate_shard::{ShardMachine, Shards, ShardsBuilder};
+use quorate_shard::{Shards, ShardsBuilder};
 
-pub(crate) const GROUP: GroupId = GroupId::new(0);
+pub(crate) use crate::harness::{GROUP, Harness, Store, Written};
 
 pub(crate) fn shard(text: &str) -> ShardKey {
     ShardKey::parse(text).expect("tests use good names")
@@ -26,133 +25,6 @@ pub(crate) fn shard(text: &str) -> ShardKey {
 /// Returns a config whose number of cases follows the test budget. It is `usual` for `full`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
     ProptestConfig::with_cases(budget(usual.div_ceil(4), usual, usual * 20))
-}
-
-/// A checkpoint store: the pairs of all checkpoints so far, merged.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Store(pub(crate) BTreeMap<Bytes, Bytes>);
-
-impl Store {
-    pub(crate) fn merge(&mut self, pairs: impl Iterator<Item = Pair>) {
-        for Pair { key, value } in pairs {
-            match value {
-                Some(value) => drop(self.0.insert(key, value)),
-                None => drop(self.0.remove(&key)),
-            }
-        }
-    }
-
-    pub(crate) fn reader(&self) -> impl CheckpointReader + use<> {
-        struct Reader(std::collections::btree_map::IntoIter<Bytes, Bytes>);
-        impl CheckpointReader for Reader {
-            fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
-                Ok(self.0.next())
-            }
-        }
-        Reader(self.0.clone().into_iter())
-    }
-}
-
-/// A recorded batch that a test can apply to several machines.
-#[derive(Clone, Debug)]
-pub(crate) struct Written {
-    pub(crate) log_time: LogTime,
-    pub(crate) ops: Vec<(ShardKey, Bytes)>,
-}
-
-/// A machine with its latest outcomes and its checkpoints.
-#[derive(Debug)]
-pub(crate) struct Harness {
-    pub(crate) machine: ShardMachine,
-    pub(crate) shards: Shards,
-    pub(crate) store: Store,
-    pub(crate) index: u64,
-    pub(crate) log_time: LogTime,
-    /// The size of all payloads so far.
-    pub(crate) payload_bytes: usize,
-    pub(crate) outcomes: Outcomes,
-}
-
-impl Harness {
-    pub(crate) fn new(builder: ShardsBuilder) -> Self {
-        let (machine, shards) = builder.build();
-        Self {
-            machine,
-            shards,
-            store: Store::default(),
-            index: 0,
-            log_time: LogTime::ZERO,
-            payload_bytes: 0,
-            outcomes: Outcomes::default(),
-        }
-    }
-
-    /// Applies a batch and returns the replies in order.
-    pub(crate) fn apply(&mut self, written: &Written) -> Vec<Bytes> {
-        self.log_time = written.log_time;
-        self.index += 1;
-        self.payload_bytes += written.ops.iter().map(|(_, payload)| payload.len()).sum::<usize>();
-        let frames: Vec<_> = written
-            .ops
-            .iter()
-            .zip(0..)
-            .map(|((shard, payload), slot)| {
-                let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
-                BatchFrame { slot, frame: Frame::new(id, shard.clone(), payload.clone()) }
-            })
-            .collect();
-        let batch = Batch {
-            group: GROUP,
-            epoch: 0,
-            index: self.index,
-            log_time: self.log_time,
-            frames: &frames,
-        };
-        self.outcomes.reset(true);
-        self.machine.apply(&batch, &mut self.outcomes);
-        assert_eq!(self.outcomes.replies().len(), frames.len(), "one answer for each frame");
-        self.outcomes.replies().to_vec()
-    }
-
-    /// Returns the change fingerprints of the last batch.
-    pub(crate) fn changes(&self) -> &[u8] {
-        self.outcomes.changes()
-    }
-
-    /// Applies one operation at the present log time.
-    pub(crate) fn op(&mut self, shard: &ShardKey, payload: Bytes) -> Bytes {
-        let written = Written { log_time: self.log_time, ops: vec![(shard.clone(), payload)] };
-        self.apply(&written).remove(0)
-    }
-
-    /// Lets log time pass with an empty batch.
-    pub(crate) fn pass(&mut self, ms: u64) {
-        let written = Written { log_time: self.log_time.plus_ms(ms), ops: Vec::new() };
-        self.apply(&written);
-    }
-
-    /// Continues in a new timeline, as after a restore at `seconds` of calendar time.
-    pub(crate) fn fork(&mut self, seconds: u64) {
-        let now = UNIX_EPOCH + Duration::from_secs(seconds);
-        self.machine.begin_timeline(&Timeline::FIRST.fork(seconds, now));
-        self.checkpoint();
-    }
-
-    pub(crate) fn checkpoint(&mut self) {
-        self.store.merge(self.machine.begin_checkpoint());
-    }
-
-    /// Returns a new machine restored from the store.
-    pub(crate) fn restored(&self, builder: ShardsBuilder) -> Self {
-        let mut harness = Self::new(builder);
-        harness
-            .machine
-            .restore(&mut self.store.reader())
-            .expect("a machine can restore its own checkpoint");
-        harness.store = self.store.clone();
-        (harness.index, harness.log_time) = (self.index, self.log_time);
-        harness
-    }
 }
 
 /// A script that wraps a machine. Like a lagging follower, it applies other nodes' frames only at

@@ -304,7 +304,7 @@ fn formats_are_fixed() {
 
     // A value of protocol version 4 stays as it is until it changes.
     let mut old = shop();
-    old.outcomes.set_protocol(4);
+    old.protocol = 4;
     old.op(&here(), plain);
     let fields = b"\x85\xa5stock\x01\xa7shelves\x80\xa4seen\x90\xa5alarm\xc0\xa4rung\x90";
     for _ in 0..2 {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_events::protocol::Follow;
 use quorate_events::{Appended, Feed, Filter, Place, Removed, Saved};
-use quorate_shard::{Limits, envelope};
+use quorate_shard::envelope;
 use serde::de::IgnoredAny;
 
 use crate::support::*;
@@ -13,11 +13,11 @@ const REMOVE_NAMESPACE: u16 = 131;
 
 /// Returns a namespace that was restored at revision 2, and has two new events since.
 fn restored() -> Harness {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     for _ in 0..2 {
         let _ = harness.append("a", 1).unwrap();
     }
-    harness.fork(NOW);
+    harness.recover(NOW);
     let _ = harness.append("a", 2).unwrap();
     harness
 }
@@ -26,7 +26,7 @@ fn restored() -> Harness {
 fn only_a_position_of_a_lost_timeline_is_reported() {
     let mut harness = restored();
     // The first jump must still be known after a second one.
-    harness.fork(NOW + 1);
+    harness.recover(NOW + 1);
     let read = |revision| {
         let feed = harness.follow(Place { revision, number: revision }, Filter::default());
         (feed.lost, feed.events.len())
@@ -44,11 +44,11 @@ fn state_of_a_lost_timeline_is_neither_extended_nor_saved() {
     let mut harness = restored();
     let mut append = |as_of: u64| {
         let events = [("", Bytes::new())];
-        harness.op(APPEND_TIMED, &("a", 4, as_of, 0, events, (), [(); 0]))
+        harness.call(APPEND_TIMED, &("a", 4, as_of, 0, events, (), [(); 0]))
     };
     assert_eq!(append(4), Ok(Appended::Conflict { last: 4, missed: Vec::new() }));
     assert!(matches!(append(NOW * 1_000_000 + 1), Ok(Appended::Done { last: 5, .. })));
-    assert_eq!(harness.op(SAVE_AS_OF, &("a", 4, Bytes::new(), 4)), Ok(Saved::Ahead { last: 5 }));
+    assert_eq!(harness.call(SAVE_AS_OF, &("a", 4, Bytes::new(), 4)), Ok(Saved::Ahead { last: 5 }));
 }
 
 /// An executor reloads a stream that was created after the revision of its cached state.
@@ -64,17 +64,17 @@ fn stream_counts_as_created_at_the_jump() {
 
 #[test]
 fn position_in_a_removed_namespace_is_reported_once() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     let _ = harness.append("a", 1).unwrap();
     let position = harness.follow(Place::default(), Filter::default()).next;
-    assert!(harness.op::<bool>(REMOVE_NAMESPACE, &()).is_err());
-    assert_eq!(harness.op(DELETE, &("a", (), ())), Ok(Removed::Done { last: 1 }));
-    assert_eq!(harness.op(REMOVE_NAMESPACE, &()), Ok(true));
+    assert!(harness.call::<bool>(REMOVE_NAMESPACE, &()).is_err());
+    assert_eq!(harness.call(DELETE, &("a", (), ())), Ok(Removed::Done { last: 1 }));
+    assert_eq!(harness.call(REMOVE_NAMESPACE, &()), Ok(true));
     let feed = harness.follow(position, Filter::default());
     assert!(feed.lost && !harness.follow(feed.next, Filter::default()).lost);
 
     let _ = harness.append("a", 1).unwrap();
-    harness.reopen();
+    harness.reopen(builder());
     assert!(harness.follow(position, Filter::default()).lost);
     assert_eq!(harness.follow(feed.next, Filter::default()).events.len(), 1);
 }

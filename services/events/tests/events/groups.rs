@@ -12,7 +12,7 @@ use quorate_shard::{Limits, Refusal, envelope};
 use crate::support::*;
 
 fn sync(harness: &mut Harness, request: GroupSync) -> Result<Assignment, Refusal> {
-    harness.op(SYNC_GROUP, &request)
+    harness.call(SYNC_GROUP, &request)
 }
 
 /// Returns the partitions that a member has after a step.
@@ -28,7 +28,7 @@ fn partitions_of_streams_do_not_change() {
 
 #[test]
 fn partition_moves_only_when_its_owner_is_idle_gone_or_expired() {
-    let harness = &mut Harness::new(Limits::default());
+    let harness = &mut harness();
     assert_eq!(sync(harness, join(1)).unwrap().partitions.len(), 32);
     let second = sync(harness, join(2)).unwrap();
     assert!(second.partitions.is_empty() && !second.is_settled);
@@ -37,7 +37,7 @@ fn partition_moves_only_when_its_owner_is_idle_gone_or_expired() {
     assert_eq!(step(harness, 1, SyncStep::Rebalance), Vec::from_iter(16..32));
     assert_eq!(step(harness, 2, SyncStep::Rebalance), Vec::from_iter(0..16));
 
-    harness.reopen();
+    harness.reopen(builder());
     harness.pass(999);
     assert_eq!(step(harness, 2, SyncStep::Rebalance).len(), 16);
     harness.pass(1);
@@ -50,9 +50,9 @@ fn partition_moves_only_when_its_owner_is_idle_gone_or_expired() {
 
 #[test]
 fn trim_and_archive_wait_for_the_groups_that_read_the_stream() {
-    let harness = &mut Harness::new(Limits::default());
+    let harness = &mut harness();
     let _ = (harness.append("a1", 2).unwrap(), harness.append("b", 1).unwrap());
-    assert_eq!(harness.op(SAVE, &("a1", 2, Bytes::new())), Ok(Saved::Done));
+    assert_eq!(harness.call(SAVE, &("a1", 2, Bytes::new())), Ok(Saved::Done));
     let commit = |harness: &mut Harness, revision, number| {
         let step =
             SyncStep::Join { filter: Filter::default().prefix("a"), after: Some(Place::default()) };
@@ -62,12 +62,12 @@ fn trim_and_archive_wait_for_the_groups_that_read_the_stream() {
     commit(harness, 1, 1);
     // A position never goes back.
     commit(harness, 0, 0);
-    assert_eq!(harness.op::<Trimmed>(TRIM, &("a1", Place::END)), Ok((1, false)));
+    assert_eq!(harness.call::<Trimmed>(TRIM, &("a1", Place::END)), Ok((1, false)));
     for stream in ["a1", "b"] {
-        let _: Removed = harness.op(CLOSE, &(stream, ())).unwrap();
+        let _: Removed = harness.call(CLOSE, &(stream, ())).unwrap();
     }
     let lease = |harness: &mut Harness| {
-        harness.op::<Option<ArchiveJob>>(LEASE, &((), 1000)).unwrap().map(|job| job.stream)
+        harness.call::<Option<ArchiveJob>>(LEASE, &((), 1000)).unwrap().map(|job| job.stream)
     };
     assert_eq!([lease(harness), lease(harness)], [Some("b".into()), None]);
     commit(harness, 1, u64::MAX);
@@ -76,7 +76,7 @@ fn trim_and_archive_wait_for_the_groups_that_read_the_stream() {
 
 #[test]
 fn mistakes_and_limits_are_refused() {
-    let harness = &mut Harness::new(Limits::default());
+    let harness = &mut harness();
     let created = sync(harness, join(0)).unwrap().created;
     let step = SyncStep::Join { filter: Filter::default().prefix("a"), after: None };
     assert_eq!(code(sync(harness, GroupSync { step, ..join(1) })), OTHER_FILTER);
@@ -88,7 +88,7 @@ fn mistakes_and_limits_are_refused() {
     assert_eq!(members.count(), PARTITIONS);
     assert_eq!(harness.ask::<Vec<Group>>(GROUPS, &()).unwrap()[0].members, 32);
 
-    assert_eq!(harness.op(REMOVE_GROUP, &"g"), Ok(true));
+    assert_eq!(harness.call(REMOVE_GROUP, &"g"), Ok(true));
     sync(harness, join(1)).unwrap();
     assert_eq!(code(sync(harness, GroupSync { created, ..join(0) })), NO_GROUP);
     let named = |number: &u8| GroupSync { group: number.to_string(), ..join(0) };
@@ -98,17 +98,17 @@ fn mistakes_and_limits_are_refused() {
 
 #[test]
 fn group_stores_reported_losses_for_each_partition_from_protocol_4() {
-    let harness = &mut Harness::new(Limits::default());
+    let harness = &mut harness();
     let created = sync(harness, join(1)).unwrap().created;
     let record = |harness: &mut Harness, created, partitions: u32, revision: u64| {
-        harness.op::<u64>(SYNC_GROUP, &("g", created, partitions, revision))
+        harness.call::<u64>(SYNC_GROUP, &("g", created, partitions, revision))
     };
     harness.protocol = 3;
-    let as_released = harness.op::<u64>(SYNC_GROUP, &"no sync");
+    let as_released = harness.call::<u64>(SYNC_GROUP, &"no sync");
     assert_eq!(record(harness, created, 0b01, 1), as_released);
     harness.protocol = 4;
     assert_eq!(record(harness, created, 0b01, 1), Ok(0));
-    harness.reopen();
+    harness.reopen(builder());
     assert_eq!(record(harness, created, 0b01, 2), Ok(1));
     assert_eq!(record(harness, created, 0b11, 2), Ok(0));
     assert_eq!(code(record(harness, created + 1, 0b01, 2)), NO_GROUP);
@@ -117,16 +117,16 @@ fn group_stores_reported_losses_for_each_partition_from_protocol_4() {
 
 #[test]
 fn numbered_sync_needs_protocol_6_and_its_number_is_stored() {
-    let harness = &mut Harness::new(Limits::default());
+    let harness = &mut harness();
     let owned = |harness: &mut Harness, number: u64| {
-        harness.op::<Assignment>(SYNC_GROUP, &(join(1), number)).map(|it| it.partitions.len())
+        harness.call::<Assignment>(SYNC_GROUP, &(join(1), number)).map(|it| it.partitions.len())
     };
     harness.protocol = 5;
     assert!(matches!(owned(harness, 1), Err(Refusal::Malformed { .. })));
     harness.protocol = 6;
     assert_eq!(owned(harness, 1), Ok(32));
     sync(harness, join(2)).unwrap();
-    harness.reopen();
+    harness.reopen(builder());
     // A repeated join also uses up the numbers of its polls.
     let owned = [0, 1, 2, 2000].map(|number| owned(harness, number));
     assert_eq!(owned, [Ok(32), Ok(32), Ok(32), Ok(16)]);
@@ -136,10 +136,10 @@ fn numbered_sync_needs_protocol_6_and_its_number_is_stored() {
 fn only_an_existing_group_works_in_a_full_state() {
     let mut limits = Limits::default();
     (limits.state_bytes_max, limits.changes_max) = (4096, 0);
-    let harness = &mut Harness::new(limits);
+    let harness = &mut harness_with(limits);
     sync(harness, join(1)).unwrap();
     let fits = |bytes: &usize| {
-        let answer = harness.apply(Op::put(b"filler", &vec![0; *bytes]).encode());
+        let answer = harness.propose(Op::put(b"filler", &vec![0; *bytes]).encode());
         envelope::open_answer(&answer).unwrap().is_ok()
     };
     (0..4096).rev().find(fits).unwrap();

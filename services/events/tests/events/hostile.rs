@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_events::protocol::Follow;
 use quorate_events::{ArchivedStream, Filter, Place};
-use quorate_shard::{Limits, envelope};
+use quorate_shard::envelope;
 
 use crate::support::*;
 
@@ -54,16 +54,16 @@ fn take(harness: &mut Harness, payload: Bytes) {
     let question = harness.shards.query(&harness.shard, &payload).unwrap();
     envelope::open_answer(&question).unwrap().ok();
     let before = harness.revision();
-    let answer = harness.apply(payload);
+    let answer = harness.propose(payload);
     let is_refused = envelope::open_answer(&answer).unwrap().is_err();
     assert!(!is_refused || harness.revision() == before, "a refused operation changed something");
 }
 
 #[test]
 fn valid_payloads_are_accepted() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     for payload in &good()[..OPERATIONS] {
-        let answer = harness.apply(payload.clone());
+        let answer = harness.propose(payload.clone());
         assert!(envelope::open_answer(&answer).unwrap().is_ok(), "{payload:?}: {answer:?}");
     }
     for payload in &good()[OPERATIONS..] {
@@ -84,7 +84,7 @@ proptest! {
         bytes in prop::collection::vec(any::<u8>(), 0..40),
         kind in 220..240_u16,
     ) {
-        let mut harness = Harness::new(Limits::default());
+        let mut harness = harness();
         take(&mut harness, [&[1][..], &kind.to_le_bytes(), &bytes].concat().into());
         for (which, place, byte) in damages {
             let mut payload = which.get(&good()).to_vec();
@@ -105,20 +105,20 @@ proptest! {
         byte in any::<u8>(),
         in_key in any::<bool>(),
     ) {
-        let mut harness = Harness::new(Limits::default());
-        good().into_iter().take(OPERATIONS).for_each(|payload| drop(harness.apply(payload)));
+        let mut harness = harness();
+        good().into_iter().take(OPERATIONS).for_each(|payload| drop(harness.propose(payload)));
         harness.checkpoint();
         let (key, value) =
-            which.get(&harness.store.clone().into_iter().collect::<Vec<_>>()).clone();
-        harness.store.remove(&key);
+            which.get(&harness.store.0.clone().into_iter().collect::<Vec<_>>()).clone();
+        harness.store.0.remove(&key);
         let (mut key, mut value) = (key.to_vec(), value.to_vec());
         let damaged = if in_key { &mut key } else { &mut value };
         if !damaged.is_empty() {
             let place = place.index(damaged.len());
             damaged[place] = byte;
         }
-        harness.store.insert(key.into(), value.into());
-        if harness.restore().is_ok() {
+        harness.store.0.insert(key.into(), value.into());
+        if let Ok(mut harness) = harness.try_restored(builder()) {
             good().into_iter().for_each(|payload| take(&mut harness, payload));
             harness.pass(1000);
         }

@@ -5,6 +5,8 @@ mod client;
 mod executor;
 mod fork;
 mod groups;
+#[path = "../../../../shard/tests/support/harness.rs"]
+mod harness;
 mod hostile;
 mod model;
 mod removal;

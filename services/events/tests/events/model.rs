@@ -7,7 +7,6 @@ use proptest::prelude::*;
 use quorate_events::{
     Appended, Feed, Head, History, LabelValue, Page, PageToken, Place, Saved, Stream,
 };
-use quorate_shard::Limits;
 use serde::de::DeserializeOwned;
 
 use crate::support::*;
@@ -108,7 +107,7 @@ impl Model {
                 let labels: Vec<_> =
                     labels.iter().map(|(label, value)| (LABELS[*label], VALUES[*value])).collect();
                 let body = (name, expected, &data, status, &labels);
-                let answer: Appended = harness.op(APPEND, &body).unwrap();
+                let answer: Appended = harness.call(APPEND, &body).unwrap();
 
                 if let Some(expected) = expected.filter(|expected| *expected != stream.last()) {
                     let Appended::Conflict { last, missed } = answer else { panic!("{answer:?}") };
@@ -141,7 +140,7 @@ impl Model {
                 let name = STREAMS[stream];
                 let stream = self.streams.entry(name).or_default();
                 let data = Bytes::from(upto.to_string());
-                let answer: Saved = harness.op(SAVE, &(name, upto, data)).unwrap();
+                let answer: Saved = harness.call(SAVE, &(name, upto, data)).unwrap();
                 let expected = match upto {
                     _ if upto > stream.last() => Saved::Ahead { last: stream.last() },
                     _ if upto < stream.snapshot => Saved::Older { upto: stream.snapshot },
@@ -160,7 +159,7 @@ impl Model {
                 let places = stream.events[..stream.snapshot as usize].iter().map(place);
                 let trimmed = places.take_while(|place| *place <= read).count();
                 let more = trimmed.saturating_sub(stream.trimmed);
-                assert_eq!(harness.op::<Trimmed>(TRIM, &(name, read)), Ok((more as u64, false)));
+                assert_eq!(harness.call::<Trimmed>(TRIM, &(name, read)), Ok((more as u64, false)));
                 if more > 0 {
                     stream.trimmed = trimmed;
                     self.revision += 1;
@@ -170,11 +169,7 @@ impl Model {
             }
             Step::Pass => harness.log_time = harness.log_time.plus_ms(1),
             Step::Checkpoint => harness.checkpoint(),
-            Step::Restart => {
-                let log_time = harness.log_time;
-                harness.restart();
-                harness.log_time = log_time;
-            }
+            Step::Restart => harness.restart(builder()),
         }
     }
 
@@ -310,7 +305,7 @@ proptest! {
     /// Holds for any sequence of operations, checkpoints and restarts.
     #[test]
     fn indexes_always_agree_with_the_streams(steps in prop::collection::vec(step(), 1..40)) {
-        let mut harness = Harness::new(Limits::default());
+        let mut harness = harness();
         let mut model = Model::default();
         for step in steps {
             model.apply(&step, &mut harness);

@@ -12,11 +12,11 @@ use quorate_shard::{Limits, envelope};
 use crate::support::*;
 
 fn delete(harness: &mut Harness, stream: &str) -> Removed {
-    harness.op(DELETE, &(stream, (), ())).unwrap()
+    harness.call(DELETE, &(stream, (), ())).unwrap()
 }
 
 fn lease(harness: &mut Harness) -> Option<ArchiveJob> {
-    harness.op(LEASE, &((), 1000)).unwrap()
+    harness.call(LEASE, &((), 1000)).unwrap()
 }
 
 /// Returns the numbers of the tables that have rows.
@@ -28,15 +28,15 @@ fn tables(harness: &Harness) -> Vec<u8> {
 
 #[test]
 fn long_stream_disappears_at_once_and_is_freed_without_its_client() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     for _ in 0..4 {
         let _ = harness.append("a", 700).unwrap();
     }
-    assert_eq!(harness.op(SAVE, &("a", 5, Bytes::new())), Ok(Saved::Done));
-    assert_eq!(harness.op(DELETE, &("a", 5, ())), Ok(Removed::Conflict { last: 2800 }));
+    assert_eq!(harness.call(SAVE, &("a", 5, Bytes::new())), Ok(Saved::Done));
+    assert_eq!(harness.call(DELETE, &("a", 5, ())), Ok(Removed::Conflict { last: 2800 }));
     assert_eq!(delete(&mut harness, "a"), Removed::Done { last: 2800 });
     assert_eq!(delete(&mut harness, "a"), Removed::Missing);
-    harness.reopen();
+    harness.reopen(builder());
 
     let history: History = harness.ask(LOAD, &("a", 0, true)).unwrap();
     assert_eq!((history.head, history.snapshot, history.events), (Head::default(), None, vec![]));
@@ -54,11 +54,11 @@ fn long_stream_disappears_at_once_and_is_freed_without_its_client() {
 fn stream_can_be_deleted_when_the_state_is_full() {
     let mut limits = Limits::default();
     (limits.state_bytes_max, limits.changes_max) = (4096, 0);
-    let mut harness = Harness::new(limits);
+    let mut harness = harness_with(limits);
     let append = ("a", (), [Bytes::new()], (), [(); 0]);
-    let _: Appended = harness.op(APPEND, &append).unwrap();
+    let _: Appended = harness.call(APPEND, &append).unwrap();
     let fits = |bytes: &usize| {
-        let answer = harness.apply(Op::put(b"filler", &vec![0; *bytes]).encode());
+        let answer = harness.propose(Op::put(b"filler", &vec![0; *bytes]).encode());
         envelope::open_answer(&answer).unwrap().is_ok()
     };
     (0..4096).rev().find(fits).unwrap();
@@ -67,20 +67,20 @@ fn stream_can_be_deleted_when_the_state_is_full() {
 
 #[test]
 fn writer_that_knew_a_deleted_stream_does_not_change_its_successor() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     let _ = harness.append("a", 1).unwrap();
     let _ = delete(&mut harness, "a");
     let _ = harness.append("a", 1).unwrap();
     let append = |as_of| ("a", 1, as_of, 0, [("", Bytes::new())], (), [(); 0]);
     let conflict = Appended::Conflict { last: 1, missed: Vec::new() };
-    assert_eq!(harness.op(APPEND_TIMED, &append(1)), Ok(conflict));
-    assert_eq!(harness.op(SAVE_AS_OF, &("a", 1, Bytes::new(), 1)), Ok(Saved::Ahead { last: 1 }));
-    assert_eq!(harness.op(APPEND_TIMED, &append(3)), Ok(Appended::Done { last: 2, revision: 4 }));
+    assert_eq!(harness.call(APPEND_TIMED, &append(1)), Ok(conflict));
+    assert_eq!(harness.call(SAVE_AS_OF, &("a", 1, Bytes::new(), 1)), Ok(Saved::Ahead { last: 1 }));
+    assert_eq!(harness.call(APPEND_TIMED, &append(3)), Ok(Appended::Done { last: 2, revision: 4 }));
 }
 
 #[test]
 fn loss_is_reported_to_the_readers_of_the_stream_while_its_name_is_remembered() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     let _ = harness.append("a", 1).unwrap();
     let _ = delete(&mut harness, "a");
     let is_lost = |harness: &Harness, revision, stream| {
@@ -100,7 +100,7 @@ fn loss_is_reported_to_the_readers_of_the_stream_while_its_name_is_remembered() 
 
 #[test]
 fn forgotten_removal_of_an_event_from_before_the_subscription_is_reported() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     let _ = harness.append("a", 1).unwrap();
     let is_lost = |harness: &Harness, since| {
         let (after, filter) = (Place::default(), Filter::default().stream("a"));
@@ -120,11 +120,11 @@ fn forgotten_removal_of_an_event_from_before_the_subscription_is_reported() {
 #[test]
 fn trim_records_its_stream_from_protocol_3_on() {
     for (protocol, table) in [(2, 37), (3, 14)] {
-        let mut harness = Harness::new(Limits::default());
+        let mut harness = harness();
         harness.protocol = protocol;
         let _ = harness.append("a", 1).unwrap();
-        assert_eq!(harness.op(SAVE, &("a", 1, Bytes::new())), Ok(Saved::Done));
-        assert_eq!(harness.op::<Trimmed>(TRIM, &("a", Place::END)), Ok((1, false)));
+        assert_eq!(harness.call(SAVE, &("a", 1, Bytes::new())), Ok(Saved::Done));
+        assert_eq!(harness.call::<Trimmed>(TRIM, &("a", Place::END)), Ok((1, false)));
         let records: Vec<_> =
             tables(&harness).into_iter().filter(|it| [14, 37].contains(it)).collect();
         assert_eq!(records, [table]);
@@ -134,43 +134,43 @@ fn trim_records_its_stream_from_protocol_3_on() {
 
 #[test]
 fn archive_job_is_leased_again_until_it_is_completed() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     let _ = harness.append("a", 2).unwrap();
-    assert_eq!(harness.op(CLOSE, &("b", ())), Ok(Removed::Missing));
-    assert_eq!(harness.op(CLOSE, &("a", 1)), Ok(Removed::Conflict { last: 2 }));
+    assert_eq!(harness.call(CLOSE, &("b", ())), Ok(Removed::Missing));
+    assert_eq!(harness.call(CLOSE, &("a", 1)), Ok(Removed::Conflict { last: 2 }));
     for _ in 0..2 {
-        assert_eq!(harness.op(CLOSE, &("a", 2)), Ok(Removed::Done { last: 2 }));
+        assert_eq!(harness.call(CLOSE, &("a", 2)), Ok(Removed::Done { last: 2 }));
     }
     assert_eq!(code(harness.append("a", 1)), CLOSED);
-    assert_eq!(code(harness.op::<Saved>(SAVE, &("a", 1, Bytes::new()))), CLOSED);
-    assert_eq!(code(harness.op::<Trimmed>(TRIM, &("a", Place::END))), CLOSED);
+    assert_eq!(code(harness.call::<Saved>(SAVE, &("a", 1, Bytes::new()))), CLOSED);
+    assert_eq!(code(harness.call::<Trimmed>(TRIM, &("a", Place::END))), CLOSED);
 
     let job = Some(ArchiveJob { stream: "a".into(), revision: 2 });
     assert_eq!(lease(&mut harness), job);
-    harness.reopen();
+    harness.reopen(builder());
     harness.pass(999);
     assert_eq!(lease(&mut harness), None);
     let queue: ArchiveQueue = harness.ask(ARCHIVE_QUEUE, &()).unwrap();
     assert_eq!((queue.streams, queue.leased, queue.is_ready), (1, 1, false));
     harness.pass(1);
     assert_eq!(lease(&mut harness), job);
-    assert_eq!(harness.op(DELETE, &("a", (), 2)), Ok(Removed::Done { last: 2 }));
+    assert_eq!(harness.call(DELETE, &("a", (), 2)), Ok(Removed::Done { last: 2 }));
     assert_eq!(tables(&harness), [14]);
 
     // The first archiver completes its job late.
     let _ = harness.append("a", 1).unwrap();
-    assert_eq!(harness.op(DELETE, &("a", (), 2)), Ok(Removed::Missing));
+    assert_eq!(harness.call(DELETE, &("a", (), 2)), Ok(Removed::Missing));
 }
 
 #[test]
 fn forgotten_removal_concerns_only_its_partition_from_protocol_6() {
     for protocol in [5, 6] {
-        let mut harness = Harness::new(Limits::default());
+        let mut harness = harness();
         harness.protocol = protocol;
         for stream in std::iter::once("a").chain(["order-1"; REMOVALS_KEPT as usize]) {
             let _ = (harness.append(stream, 1).unwrap(), delete(&mut harness, stream));
         }
-        harness.reopen();
+        harness.reopen(builder());
         let is_lost = |stream| {
             let (after, filter, partitions) =
                 (Place::default(), Filter::default(), 1 << partition(stream));

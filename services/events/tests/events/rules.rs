@@ -12,10 +12,6 @@ use crate::support::*;
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
-fn harness() -> Harness {
-    Harness::new(Limits::default())
-}
-
 /// Unconditionally appends events of `bytes` bytes each.
 fn append(
     harness: &mut Harness,
@@ -25,14 +21,14 @@ fn append(
 ) -> Result<u64, Refusal> {
     let events = vec![Bytes::from(vec![7; bytes]); events];
     let labels: Labels<'_> = &[];
-    match harness.op(APPEND, &(stream, None::<u64>, events, None::<&str>, labels))? {
+    match harness.call(APPEND, &(stream, None::<u64>, events, None::<&str>, labels))? {
         Appended::Done { last, .. } => Ok(last),
         conflict => panic!("{conflict:?}"),
     }
 }
 
 fn save(harness: &mut Harness, stream: &str, upto: u64) {
-    assert_eq!(harness.op(SAVE, &(stream, upto, Bytes::new())), Ok(Saved::Done));
+    assert_eq!(harness.call(SAVE, &(stream, upto, Bytes::new())), Ok(Saved::Done));
 }
 
 #[test]
@@ -44,7 +40,7 @@ fn conflict_returns_as_many_missed_events_as_a_session_retains() {
         append(&mut harness, &stream, 200, bytes).unwrap();
         let labels: Labels<'_> = &[];
         let body = (&stream, Some(1000_u64), [Bytes::new()], None::<&str>, labels);
-        let answer = harness.apply(envelope::encode_op(APPEND, &body));
+        let answer = harness.propose(envelope::encode_op(APPEND, &body));
         assert!(answer.len() <= REPLY_KEPT_BYTES_MAX, "{} bytes", answer.len());
         let answer = envelope::decode_body(envelope::open_answer(&answer).unwrap().unwrap());
         let Ok(Appended::Conflict { last: 1200, missed }) = answer else { panic!("{answer:?}") };
@@ -55,7 +51,7 @@ fn conflict_returns_as_many_missed_events_as_a_session_retains() {
     let labels: Labels<'_> = &[];
     let body = ("0", Some(u64::MAX), [Bytes::new()], None::<&str>, labels);
     let conflict = Appended::Conflict { last: 1200, missed: Vec::new() };
-    assert_eq!(harness.op(APPEND, &body), Ok(conflict));
+    assert_eq!(harness.call(APPEND, &body), Ok(conflict));
 }
 
 #[test]
@@ -73,16 +69,16 @@ fn trimming_is_bounded_and_the_feed_resumes_from_any_position() {
     assert_eq!(first.next, Place { revision: 3, number: 999 });
 
     // Events that the feed reader has not read are kept.
-    assert_eq!(harness.op::<Trimmed>(TRIM, &("long", first.next)), Ok((999, false)));
+    assert_eq!(harness.call::<Trimmed>(TRIM, &("long", first.next)), Ok((999, false)));
     assert!(!feed(&harness, first.next).lost);
     assert_eq!(feed(&harness, first.next).events[0].1.number, 1000);
     assert_eq!(feed(&harness, Place::default()).events[0].0, "other", "its append was before");
     assert!(feed(&harness, Place::default()).lost);
 
     // Events that the snapshot does not cover are also kept.
-    assert_eq!(harness.op::<Trimmed>(TRIM, &("long", Place::END)), Ok((1000, true)));
-    assert_eq!(harness.op::<Trimmed>(TRIM, &("long", Place::END)), Ok((1, false)));
-    assert_eq!(harness.op::<Trimmed>(TRIM, &("long", Place::END)), Ok((0, false)));
+    assert_eq!(harness.call::<Trimmed>(TRIM, &("long", Place::END)), Ok((1000, true)));
+    assert_eq!(harness.call::<Trimmed>(TRIM, &("long", Place::END)), Ok((1, false)));
+    assert_eq!(harness.call::<Trimmed>(TRIM, &("long", Place::END)), Ok((0, false)));
     let next = feed(&harness, first.next);
     assert!(next.lost && !next.more);
     assert_eq!(next.events.len(), 700 + 2);
@@ -93,11 +89,11 @@ fn trimming_is_bounded_and_the_feed_resumes_from_any_position() {
     let labels: Labels<'_> = &[];
     let late = ("long", Some(5_u64), [Bytes::new()], None::<&str>, labels);
     let conflict = Appended::Conflict { last: 2700, missed: Vec::new() };
-    assert_eq!(harness.op(APPEND, &late), Ok(conflict), "events after a gap are not returned");
+    assert_eq!(harness.call(APPEND, &late), Ok(conflict), "events after a gap are not returned");
 
     // The most recently trimmed event need not be the newest trimmed event.
     save(&mut harness, "other", 1);
-    assert_eq!(harness.op::<Trimmed>(TRIM, &("other", Place::END)), Ok((1, false)));
+    assert_eq!(harness.call::<Trimmed>(TRIM, &("other", Place::END)), Ok((1, false)));
     assert!(feed(&harness, first.next).lost);
 }
 
@@ -111,7 +107,7 @@ fn append_over_a_limit_is_refused_atomically() {
     let many = vec![Bytes::new(); APPEND_EVENTS_MAX + 1];
     let mut refused = |stream: &str, events: &[Bytes], status: &str, labels: Labels<'_>| {
         let body = (stream, None::<u64>, events, Some(status), labels);
-        let answer = harness.op::<Appended>(APPEND, &body);
+        let answer = harness.call::<Appended>(APPEND, &body);
         let revision = harness.revision();
         assert_eq!(answer.is_err(), revision == 0, "{answer:?}");
         answer.is_err()
@@ -128,11 +124,11 @@ fn append_over_a_limit_is_refused_atomically() {
     assert!(!refused("stream", &event, "open", &all[1..]));
 
     let body = ("stream", None::<u64>, &event, None::<&str>, &all[..1]);
-    let answer = harness.op::<Appended>(APPEND, &body);
+    let answer = harness.call::<Appended>(APPEND, &body);
     assert!(matches!(answer, Err(Refusal::TooMany { count: 33, limit: 32, .. })), "{answer:?}");
     let history: History = harness.ask(LOAD, &("stream", 0_u64, true)).unwrap();
     assert_eq!((history.events.len(), history.head.labels.len()), (1, LABELS_MAX));
-    let nothing = harness.op::<Saved>(SAVE, &("stream", 0_u64, Bytes::new()));
+    let nothing = harness.call::<Saved>(SAVE, &("stream", 0_u64, Bytes::new()));
     assert!(matches!(nothing, Err(Refusal::Malformed { .. })), "{nothing:?}");
 }
 
@@ -154,7 +150,7 @@ fn page_ends_with_the_item_that_reaches_the_byte_limit() {
     for stream in 0..100 {
         let body = (stream.to_string(), Some(0), [(); 0], None::<()>, &labels);
         let labelled = Appended::Done { last: 0, revision: harness.revision() + 1 };
-        assert_eq!(harness.op(APPEND, &body), Ok(labelled));
+        assert_eq!(harness.call(APPEND, &body), Ok(labelled));
     }
     let page: Page<Stream> = harness.ask(BY_PREFIX, &("", (None::<()>, 1000))).unwrap();
     assert!(page.next.is_some() && page.items.len() > 60, "{} streams", page.items.len());
@@ -170,13 +166,13 @@ fn trimming_is_bounded_per_batch() {
     }
     save(&mut harness, "long", (count * TRIM_EVENTS_MAX) as u64);
     let trim = || envelope::encode_op(TRIM, &("long", Place::END));
-    let answers = harness.apply_batch((0..count).map(|_| trim()));
+    let answers = harness.batch(0, (0..count).map(|_| trim()));
     let trimmed: Vec<Trimmed> = answers.iter().map(|answer| read(answer).unwrap()).collect();
     let (last, others) = trimmed.split_last().unwrap();
     assert!(others.iter().all(|trimmed| *trimmed == (TRIM_EVENTS_MAX as u64, true)));
     assert_eq!(*last, (0, true));
     assert_eq!(
-        harness.op::<Trimmed>(TRIM, &("long", Place::END)),
+        harness.call::<Trimmed>(TRIM, &("long", Place::END)),
         Ok((TRIM_EVENTS_MAX as u64, false))
     );
 }
@@ -185,16 +181,16 @@ fn trimming_is_bounded_per_batch() {
 fn events_can_be_trimmed_when_the_state_is_full() {
     let mut limits = Limits::default();
     (limits.state_bytes_max, limits.changes_max) = (4096, 0);
-    let mut harness = Harness::new(limits);
+    let mut harness = harness_with(limits);
     append(&mut harness, "a", 2, 0).unwrap();
     save(&mut harness, "a", 1);
     let fits = |bytes: &usize| {
-        let answer = harness.apply(Op::put(b"filler", &vec![0; *bytes]).encode());
+        let answer = harness.propose(Op::put(b"filler", &vec![0; *bytes]).encode());
         envelope::open_answer(&answer).unwrap().is_ok()
     };
     let filler = (0..4096).rev().find(fits);
     assert!(filler.is_some_and(|bytes| bytes > 0), "{filler:?}");
     let full = Err(Refusal::StateFull { limit: 4096 });
     assert_eq!(append(&mut harness, "a", 1, 0), full);
-    assert_eq!(harness.op::<Trimmed>(TRIM, &("a", Place::END)), Ok((1, false)));
+    assert_eq!(harness.call::<Trimmed>(TRIM, &("a", Place::END)), Ok((1, false)));
 }

@@ -15,10 +15,10 @@ use quorate_events::{
 };
 use quorate_replicator::ShardKey;
 use quorate_shard::kv::Op;
-use quorate_shard::{Extension, Limits, Refusal, ShardContext, ShardView, Table, envelope};
+use quorate_shard::{Extension, Refusal, ShardContext, ShardView, Table, envelope};
 
 use crate::client::{LONG, done, open, open_with, reads};
-use crate::support::Harness;
+use crate::support::harness;
 
 async fn append(store: &EventStore, shard: &ShardKey, stream: &str) {
     done(store.append(shard, stream, None, &Append::default().event("")).await);
@@ -37,7 +37,7 @@ fn waiting_reader_is_woken_only_by_its_streams() {
             self.0.store(true, Relaxed);
         }
     }
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     let (kv, shard, woken) = (harness.shards.kv(), harness.shard.clone(), Arc::<Flag>::default());
     let filter = Filter::default().stream("a");
     let request =
@@ -49,7 +49,7 @@ fn waiting_reader_is_woken_only_by_its_streams() {
     let mut waiting = pin!(read());
     assert!(waiting.as_mut().poll(context).is_pending());
     let _ = harness.append("ab", 1).unwrap();
-    harness.apply(Op::put(b"a", b"").encode());
+    harness.propose(Op::put(b"a", b"").encode());
     assert!(!woken.0.load(Relaxed));
     let _ = harness.append("a", 1).unwrap();
     assert!(woken.0.load(Relaxed) && waiting.poll(context).is_ready());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_events::limits::{PAGE_EXAMINED_MAX, TIME_MS_MAX};
 use quorate_events::{Appended, Filter, History, Place, Removed};
-use quorate_shard::{Limits, Refusal, envelope};
+use quorate_shard::{Refusal, envelope};
 use serde::Deserialize;
 
 use crate::support::*;
@@ -18,15 +18,15 @@ fn append(
 ) -> Result<Appended, Refusal> {
     let events: Vec<_> = types.iter().map(|name| (name, Bytes::from_static(b"\0data"))).collect();
     let labels = [("initial", &stream[..1])];
-    harness.op(APPEND_TIMED, &(stream, (), (), time_ms, events, "open", labels))
+    harness.call(APPEND_TIMED, &(stream, (), (), time_ms, events, "open", labels))
 }
 
 #[test]
 fn time_and_type_are_those_of_the_operation_and_survive_a_restore() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     let _ = harness.append("a", 1).unwrap();
     let _ = append(&mut harness, "a", 1_700_000_000_123, &["paid", ""]).unwrap();
-    harness.reopen();
+    harness.reopen(builder());
     let mut load = Vec::new();
     envelope::write_body(&mut load, &("a", 0, true));
     let history: History = harness.ask(FULL, &(LOAD, Bytes::from(load))).unwrap();
@@ -49,12 +49,12 @@ fn old_kinds_reply_with_the_fields_of_the_first_release() {
     enum OldAppended {
         Conflict(u64, Vec<Plain>),
     }
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     let _ = append(&mut harness, "a", 17, &["paid"]).unwrap();
     let event = (1, 1, Bytes::from_static(b"\0data"));
-    let conflict = harness.op(APPEND, &("a", 0, [(); 0], (), [(); 0]));
+    let conflict = harness.call(APPEND, &("a", 0, [(); 0], (), [(); 0]));
     assert_eq!(conflict, Ok(OldAppended::Conflict(1, vec![event])));
-    assert_eq!(harness.op(CLOSE, &("a", ())), Ok(Removed::Done { last: 1 }));
+    assert_eq!(harness.call(CLOSE, &("a", ())), Ok(Removed::Done { last: 1 }));
     // Decoding panics if a reply has further fields.
     harness.ask::<(u64, Head, (), Vec<Plain>)>(LOAD, &("a", 0, true)).unwrap();
     harness.ask::<(u64, Vec<(String, Head)>, ())>(BY_STATUS, &("open", ((), 9))).unwrap();
@@ -63,7 +63,7 @@ fn old_kinds_reply_with_the_fields_of_the_first_release() {
 
 #[test]
 fn filter_selects_by_stream_prefix_type_and_label() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     for stream in ["a", "ab", "b"] {
         let _ = append(&mut harness, stream, 0, &["x", "y", ""]).unwrap();
     }
@@ -83,7 +83,7 @@ fn filter_selects_by_stream_prefix_type_and_label() {
 
 #[test]
 fn rare_filter_examines_a_bounded_number_of_events_per_page() {
-    let mut harness = Harness::new(Limits::default());
+    let mut harness = harness();
     for _ in 0..=PAGE_EXAMINED_MAX / 1000 {
         let _ = harness.append("noise", 1000).unwrap();
     }

@@ -4,11 +4,11 @@ use proptest::prelude::*;
 use quorate_lock::{LockExtension, protocol};
 use quorate_shard::{Extension, Refusal, envelope};
 
-use crate::support::{Harness, builder};
+use crate::support::harness;
 
 #[test]
 fn bodies_of_another_kind_are_refused() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     harness.acquire("one", 100, 0);
     for kind in 200..=219 {
         let op: Result<bool, _> = harness.call(kind, &("a", [1, 2, 3]));
@@ -71,7 +71,7 @@ proptest! {
         numbers in prop::collection::vec(any::<u64>(), 2),
         priority in any::<i32>(),
     ) {
-        let mut harness = Harness::new(builder());
+        let mut harness = harness();
         harness.acquire("one", 100, 0);
         let payload = [&[envelope::VERSION][..], &kind.to_le_bytes(), &body].concat();
         prop_assert!(harness.shards.query(&crate::support::shard(), &payload).is_ok());

@@ -6,7 +6,7 @@ use quorate_lock::{LockFilter, LockPage};
 use quorate_replicator::LogTime;
 use quorate_shard::envelope;
 
-use crate::support::{Harness, builder, shard};
+use crate::support::{Harness, builder, harness, shard};
 
 fn request(harness: &mut Harness, name: &str, holder: &str, ttl_ms: u64, metadata: &str) {
     let body = (name, holder, ttl_ms, 1000, 0, metadata);
@@ -19,7 +19,7 @@ fn page(harness: &Harness, filter: &LockFilter, after: Option<&str>, max: u32) -
 
 #[test]
 fn search_reports_times_and_waiters() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     harness.pass(5);
     harness.acquire("ann", 100, 0);
     harness.pass(10);
@@ -38,7 +38,7 @@ fn search_reports_times_and_waiters() {
 
 #[test]
 fn each_filter_selects_its_locks() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     request(&mut harness, "job/1", "ann", 100, "on host 7");
     request(&mut harness, "job/2", "bob", 200, "");
     request(&mut harness, "job/2", "ann", 100, "on host 7");
@@ -72,7 +72,7 @@ fn each_filter_selects_its_locks() {
 
 #[test]
 fn search_is_bounded_in_size_and_work() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     let metadata = "m".repeat(METADATA_BYTES_MAX);
     for name in ["a", "b", "c"] {
         for holder in 0..=WAITERS_MAX {
@@ -89,7 +89,7 @@ fn search_is_bounded_in_size_and_work() {
 
 #[test]
 fn statistics_count_every_end_of_a_claim() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     harness.acquire("releases", 100, 0);
     harness.acquire("expires", 50, 1000);
     for holder in ["leaves", "gives up", "is silent"] {
@@ -102,7 +102,7 @@ fn statistics_count_every_end_of_a_claim() {
     assert_eq!(harness.call(protocol::RELEASE, &("a", 1)), Ok(true));
     harness.pass(500);
     harness.checkpoint();
-    harness.restart();
+    harness.restart(builder());
     let all = harness.statistics();
     assert_eq!((all.held, all.waiters, all.released, all.expired), (0, 0, 1, 1));
     assert_eq!((all.waiters_cancelled, all.waiters_expired), (2, 1));
@@ -113,7 +113,7 @@ fn statistics_count_every_end_of_a_claim() {
 
 #[test]
 fn statistics_do_not_grow_with_the_number_of_locks() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     let mut sizes = (0..300).map(|name| {
         request(&mut harness, &name.to_string(), "ann", 1000, "");
         harness.pass(1000);
@@ -125,7 +125,7 @@ fn statistics_do_not_grow_with_the_number_of_locks() {
 
 #[test]
 fn rows_have_the_layout_of_the_release_before_protocol_3() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     harness.protocol = 2;
     for holder in ["ann", "bob", "leaves", "waits"] {
         harness.acquire(holder, 100, 1000);

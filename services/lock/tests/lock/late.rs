@@ -6,7 +6,7 @@ use quorate_lock::{LockError, LockOptions, Locks, protocol};
 use quorate_shard::kv::ReadOptions;
 use tokio::time::timeout;
 
-use crate::support::{Delivery, Link, clients, shard};
+use crate::support::{Delivery, Link, builder, clients, shard};
 
 const TTL: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_secs(30);
@@ -173,7 +173,7 @@ async fn unconfirmed_intent_is_restored_and_expires() {
     locks.release_holder(&shard(), "a", "ann").await.unwrap_err();
     let mut harness = link.harness();
     harness.checkpoint();
-    harness.restart();
+    harness.restart(builder());
     assert_eq!(harness.rows(), 2);
     harness.pass(60_000);
     assert_eq!((harness.rows(), harness.holder()), (1, Some(("ann".into(), 1))));

@@ -11,7 +11,7 @@ use quorate_shard::kv::ReadOptions;
 use quorate_shard::{Refusal, envelope};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{Delivery, Harness, builder, cases, clients, shard};
+use crate::support::{Delivery, Harness, builder, cases, clients, harness, shard};
 
 const TTL: Duration = Duration::from_secs(1);
 
@@ -21,7 +21,7 @@ fn held(harness: &Harness) -> Vec<Lock> {
 
 /// Returns a lease that holds `a` and `b`, for which `next` waits, and that waits for `c`.
 fn contested_lease() -> (Harness, u64) {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     let lease = harness.grant_lease(100);
     let request =
         |name, holder| envelope::encode_op(protocol::ACQUIRE, &(name, holder, 1000, 1000, 0, ""));
@@ -47,7 +47,7 @@ fn claims_expire_together_with_their_lease() {
     harness.pass(89);
     assert_eq!(harness.call(protocol::KEEP_ALIVE, &lease), Ok(Some(100)));
     harness.checkpoint();
-    harness.restart();
+    harness.restart(builder());
     harness.pass(99);
     assert_eq!(harness.rows(), rows);
     harness.pass(1);
@@ -83,7 +83,7 @@ fn claim_in_a_lease_gets_no_deadline_of_its_own() {
         envelope::encode_op(protocol::ACQUIRE_IN_LEASE, &("a", "owner", other, true, 0, "")),
         envelope::encode_op(protocol::ACQUIRE_IN_LEASE, &("c", "other", lease, true, 0, "")),
     ];
-    for answer in harness.batch(0, requests.into()) {
+    for answer in harness.batch(0, requests) {
         let refusal = envelope::open_answer(&answer).unwrap().unwrap_err();
         assert!(matches!(refusal, Refusal::Other { code: protocol::OTHER_LEASE, .. }), "{refusal}");
     }
@@ -91,7 +91,7 @@ fn claim_in_a_lease_gets_no_deadline_of_its_own() {
 
 #[test]
 fn claims_of_a_lease_are_limited() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     let lease = harness.grant_lease(100);
     for name in 0..LEASE_CLAIMS_MAX {
         harness.acquire_in(lease, &name.to_string(), "owner").unwrap();
@@ -112,7 +112,7 @@ proptest! {
     fn every_claim_has_the_deadline_of_its_lease(
         steps in prop::collection::vec((0..8_u8, 0..3_usize, 0..3_usize, 0..6_u64), 1..80),
     ) {
-        let mut harness = Harness::new(builder());
+        let mut harness = harness();
         let mut leases = [0; 3].map(|_| harness.grant_lease(40));
         for (action, name, client, ms) in steps {
             let (name, lease) = (["a", "b", "c"][name], leases[client]);

@@ -7,7 +7,7 @@ use quorate_shard::kv::{Op, Reply};
 use quorate_shard::limits::DUE_MAX;
 use quorate_shard::{Refusal, envelope};
 
-use crate::support::{Harness, builder};
+use crate::support::{builder, harness, harness_of};
 
 fn waits(place: u32, left_ms: u64) -> Acquired {
     Acquired::Waiting { place, left_ms }
@@ -19,7 +19,7 @@ fn granted(token: u64, left_ms: u64) -> Acquired {
 
 #[test]
 fn a_holder_renews_and_never_shortens() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     assert_eq!(harness.acquire("one", 100, 0), granted(1, 100));
     assert_eq!(harness.acquire("two", 100, 0), Acquired::Held { by: "one".into(), left_ms: 100 });
     harness.pass(10);
@@ -38,7 +38,7 @@ fn a_holder_renews_and_never_shortens() {
 
 #[test]
 fn lock_is_handed_over_by_priority_and_arrival() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     assert_eq!(harness.acquire("first", 10, 0), granted(1, 10));
     let mut wait = |holder, priority| -> Acquired {
         harness.call(protocol::ACQUIRE, &("a", holder, 20, 1000, priority, "note")).unwrap()
@@ -73,7 +73,7 @@ fn lock_is_handed_over_by_priority_and_arrival() {
 
 #[test]
 fn expired_waiters_are_skipped() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     harness.acquire("first", 100, 0);
     assert_eq!(harness.acquire("dead", 100, 50), waits(1, 100));
     assert_eq!(harness.acquire("silent", 100, 100), waits(2, 100));
@@ -88,7 +88,7 @@ fn expired_waiters_are_skipped() {
 
 #[test]
 fn unconfirmed_grant_expires_with_the_queue_entry() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     harness.acquire("first", 90, 0);
     assert_eq!(harness.acquire("dead", 100, 100), waits(1, 90));
     assert_eq!(harness.acquire("alive", 100, 150), waits(2, 90));
@@ -109,12 +109,12 @@ fn unconfirmed_grant_expires_with_the_queue_entry() {
 /// A batch handles at most `DUE_MAX` due rows before its operations.
 #[test]
 fn lock_expires_even_if_its_row_is_not_yet_removed() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     let acquire = |name: usize, holder, wait_ms: u64| {
         let body = (format!("{name:06}"), holder, 10, wait_ms, 0, "");
         envelope::encode_op(protocol::ACQUIRE, &body)
     };
-    harness.batch(0, (0..DUE_MAX + 3).map(|name| acquire(name, "one", 0)).collect());
+    harness.batch(0, (0..DUE_MAX + 3).map(|name| acquire(name, "one", 0)));
     harness.batch(0, vec![acquire(DUE_MAX + 2, "two", 20)]);
     let token = |name: usize| name as u64 + 1;
     let name = |name: usize| format!("{name:06}");
@@ -143,7 +143,7 @@ fn lock_expires_even_if_its_row_is_not_yet_removed() {
 
 #[test]
 fn handover_succeeds_when_the_state_is_full() {
-    let mut harness = Harness::new(builder().limit(|limits| limits.state_bytes_max = 20_000));
+    let mut harness = harness_of(builder().limit(|limits| limits.state_bytes_max = 20_000));
     harness.acquire("1", 10, 0);
     let body = ("a", "a longer name", MS_MAX, 1000, 0, "m".repeat(1000));
     assert_eq!(harness.call(protocol::ACQUIRE, &body), Ok(waits(1, 10)));
@@ -165,7 +165,7 @@ fn handover_succeeds_when_the_state_is_full() {
 
 #[test]
 fn limits_are_enforced() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     harness.acquire("first", 100, 0);
     for number in 0..WAITERS_MAX {
         let place = number as u32 + 1;
@@ -207,7 +207,7 @@ fn limits_are_enforced() {
 
 #[test]
 fn pages_of_locks_are_in_order_and_bounded() {
-    let mut harness = Harness::new(builder());
+    let mut harness = harness();
     let names: Vec<_> = (0..PAGE_LOCKS_MAX + 10).map(|number| format!("job/{number:04}")).collect();
     let all = names.iter().map(String::as_str).chain(["jobs", "a"]);
     for name in all {

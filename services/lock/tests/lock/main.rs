@@ -3,6 +3,8 @@
 mod client;
 mod election;
 mod fork;
+#[path = "../../../../shard/tests/support/harness.rs"]
+mod harness;
 mod hostile;
 mod inspection;
 mod late;

@@ -7,7 +7,7 @@ use quorate_lock::protocol::{self, Acquired};
 use quorate_replicator::Bytes;
 use quorate_shard::envelope;
 
-use crate::support::{Harness, builder, cases};
+use crate::support::{Harness, builder, cases, harness};
 
 const HOLDERS: [&str; 4] = ["one", "two", "three", "four"];
 
@@ -144,7 +144,7 @@ proptest! {
         ),
     ) {
         let mut model = Model::default();
-        let (mut steady, mut restarted) = (Harness::new(builder()), Harness::new(builder()));
+        let (mut steady, mut restarted) = (harness(), harness());
         for (step, ms, then) in steps {
             model.pass(ms);
             // Expiry can grant the lock, so record the new token before the step uses it.
@@ -193,7 +193,7 @@ proptest! {
             prop_assert_eq!(steady.rows(), model.queue.len() + usize::from(model.held.is_some()));
             match then {
                 0 => restarted.checkpoint(),
-                1 => restarted.restart(),
+                1 => restarted.restart(builder()),
                 _ => {}
             }
         }

@@ -1,9 +1,9 @@
-//! A manually driven machine, and a replicator without consensus that runs it in virtual time.
+//! A machine with locks, and a replicator without consensus that runs it in virtual time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use proptest::test_runner::Config as ProptestConfig;
@@ -12,17 +12,14 @@ use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_lock::protocol::{self, Acquired};
 use quorate_lock::{LockExtension, LockStatistics, Locks};
 use quorate_replicator::{
-    Batch, BatchFrame, Bytes, CheckpointReader, Commit, Decision, Durability, Frame, FrameId,
-    FrameRole, GroupId, GroupStatus, Health, LogTime, NodeId, Outcomes, Position, ProposeError,
-    Replicator, Reply, Resource, RestoreError, Role, Session, SessionId, ShardKey, StateMachine,
-    Status, Timeline,
+    Bytes, Commit, Decision, Durability, Frame, FrameId, FrameRole, GroupStatus, Health, NodeId,
+    Position, ProposeError, Replicator, Reply, Resource, Role, Session, ShardKey, Status,
 };
-use quorate_shard::{Kv, Refusal, ShardMachine, ShardView, Shards, ShardsBuilder, envelope};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use quorate_shard::{Kv, ShardView, Shards, ShardsBuilder, envelope};
 use tokio::time::{Instant, sleep};
 
-const GROUP: GroupId = GroupId::new(0);
+use crate::harness::GROUP;
+pub(crate) use crate::harness::Harness;
 
 pub(crate) fn shard() -> ShardKey {
     ShardKey::parse("acme/jobs").expect("a good name")
@@ -37,76 +34,18 @@ pub(crate) fn cases(usual: u32) -> ProptestConfig {
     ProptestConfig::with_cases(budget(usual.div_ceil(4), usual, usual * 20))
 }
 
-/// A batch recorded for replay.
-#[derive(Clone, Debug)]
-struct Written {
-    log_time: LogTime,
-    ops: Vec<Bytes>,
+/// Returns a machine with locks, under protocol version 3.
+pub(crate) fn harness() -> Harness {
+    harness_of(builder())
 }
 
-/// A machine, its checkpoints, and what was applied since the last one.
-#[derive(Debug)]
-pub(crate) struct Harness {
-    machine: ShardMachine,
-    pub(crate) shards: Shards,
-    pub(crate) store: BTreeMap<Bytes, Bytes>,
-    since: Vec<Written>,
-    pub(crate) log_time: LogTime,
-    pub(crate) protocol: u8,
+pub(crate) fn harness_of(builder: ShardsBuilder) -> Harness {
+    let mut harness = Harness::new(builder);
+    (harness.shard, harness.protocol) = (shard(), 3);
+    harness
 }
 
 impl Harness {
-    pub(crate) fn new(builder: ShardsBuilder) -> Self {
-        let (machine, shards) = builder.build();
-        let (store, since) = (BTreeMap::new(), Vec::new());
-        Self { machine, shards, store, since, log_time: LogTime::ZERO, protocol: 3 }
-    }
-
-    /// Applies a batch after `ms` of log time; answers in order.
-    pub(crate) fn batch(&mut self, ms: u64, ops: Vec<Bytes>) -> Vec<Bytes> {
-        self.log_time = self.log_time.plus_ms(ms);
-        self.since.push(Written { log_time: self.log_time, ops });
-        self.replay(self.since.len() - 1)
-    }
-
-    fn replay(&mut self, place: usize) -> Vec<Bytes> {
-        let Written { log_time, ops } = &self.since[place];
-        let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
-        let frame = |(slot, op): (u32, &Bytes)| {
-            let frame = Frame::new(id, shard(), op.clone());
-            BatchFrame { slot, frame }
-        };
-        let frames: Vec<_> = (0..).zip(ops).map(frame).collect();
-        let batch =
-            Batch { group: GROUP, epoch: 0, index: 1, log_time: *log_time, frames: &frames };
-        let mut outcomes = Outcomes::default();
-        outcomes.set_protocol(self.protocol);
-        self.machine.apply(&batch, &mut outcomes);
-        assert_eq!(outcomes.replies().len(), frames.len(), "one answer for each frame");
-        outcomes.replies().to_vec()
-    }
-
-    /// Lets log time pass.
-    pub(crate) fn pass(&mut self, ms: u64) {
-        self.batch(ms, Vec::new());
-    }
-
-    pub(crate) fn call<T: DeserializeOwned>(
-        &mut self,
-        kind: u16,
-        body: &impl Serialize,
-    ) -> Result<T, Refusal> {
-        open(&self.batch(0, vec![envelope::encode_op(kind, body)])[0])
-    }
-
-    pub(crate) fn ask<T: DeserializeOwned>(
-        &self,
-        kind: u16,
-        body: &impl Serialize,
-    ) -> Result<T, Refusal> {
-        open(&self.shards.query(&shard(), &envelope::encode_op(kind, body)).unwrap())
-    }
-
     /// Requests lock `a` with priority 0.
     pub(crate) fn acquire(&mut self, holder: &str, ttl_ms: u64, wait_ms: u64) -> Acquired {
         self.call(protocol::ACQUIRE, &("a", holder, ttl_ms, wait_ms, 0, "")).unwrap()
@@ -144,45 +83,11 @@ impl Harness {
         self.shards.read(&shard(), count).unwrap().unwrap_or_default()
     }
 
-    /// Continues in a new timeline, as after a restore at `seconds` of calendar time.
-    pub(crate) fn fork(&mut self, seconds: u64) {
-        let now = UNIX_EPOCH + Duration::from_secs(seconds);
-        self.machine.begin_timeline(&Timeline::FIRST.fork(seconds, now));
-        self.checkpoint();
-        self.restart();
+    /// Restarts in a new timeline, as after a restore at `seconds` of calendar time.
+    pub(crate) fn recover(&mut self, seconds: u64) {
+        self.fork(seconds);
+        self.restart(builder());
     }
-
-    pub(crate) fn checkpoint(&mut self) {
-        for pair in self.machine.begin_checkpoint() {
-            match pair.value {
-                Some(value) => drop(self.store.insert(pair.key, value)),
-                None => drop(self.store.remove(&pair.key)),
-            }
-        }
-        self.since.clear();
-    }
-
-    /// Restores the last checkpoint and replays the later batches.
-    pub(crate) fn restart(&mut self) {
-        struct Reader(std::collections::btree_map::IntoIter<Bytes, Bytes>);
-        impl CheckpointReader for Reader {
-            fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
-                Ok(self.0.next())
-            }
-        }
-        (self.machine, self.shards) = builder().build();
-        if !self.store.is_empty() {
-            let mut reader = Reader(self.store.clone().into_iter());
-            self.machine.restore(&mut reader).expect("a machine can restore its own checkpoint");
-        }
-        for place in 0..self.since.len() {
-            self.replay(place);
-        }
-    }
-}
-
-fn open<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Refusal> {
-    Ok(envelope::decode_body(envelope::open_answer(answer).unwrap()?).unwrap())
 }
 
 /// How a link treats proposals.
@@ -240,7 +145,7 @@ impl Link {
 
 /// Returns clients of one machine whose log time follows the runtime's clock, which must be paused.
 pub(crate) fn clients<const COUNT: usize>() -> [(Locks, Arc<FakeReplicator<Link>>); COUNT] {
-    let harness = Arc::new(Mutex::new(Harness::new(builder())));
+    let harness = Arc::new(Mutex::new(harness()));
     harness.lock().unwrap().protocol = 5;
     let (weak, began) = (Arc::downgrade(&harness), Instant::now());
     tokio::spawn(async move {

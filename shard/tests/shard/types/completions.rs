@@ -99,7 +99,7 @@ fn skip_of_the_command_still_removes_its_effect() {
 fn both_operations_begin_with_protocol_version_6() {
     let mut node = mailer(builder::<Mailer>(), 1, 1);
     let ids = waiting(&node);
-    node.outcomes.set_protocol(5);
+    node.protocol = 5;
     for it in [completion(ids[0], 0, ""), encode_op(wire::DROP_EFFECT, &(Mailer::NAME, ids[0]))] {
         let admitted =
             [5, 6].map(|protocol| node.machine.admits(&frame(it.clone()), protocol).is_ok());

@@ -200,10 +200,10 @@ fn protocol_5_sorts_as_released_and_the_first_checkpoint_under_6_rewrites_the_va
     let mut node = active::<Queue>(builder::<Queue>());
     node.checkpoint();
     node = node.restored(builder::<Queue>());
-    node.outcomes.set_protocol(5);
+    node.protocol = 5;
     node.op(&here(), command.clone());
     for (protocol, expected) in [(5, [1, 2, 3]), (6, [3, 1, 2])] {
-        node.outcomes.set_protocol(protocol);
+        node.protocol = protocol;
         node.pass(1);
         let digest = review(&mut node);
         let mut restarted = node.restored(builder::<Queue>());
