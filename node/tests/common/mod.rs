@@ -9,7 +9,7 @@ pub(crate) mod machines;
 pub(crate) mod mount;
 pub(crate) mod patient;
 pub(crate) mod process;
-pub(crate) mod relay;
+pub(crate) mod relays;
 pub(crate) mod s3;
 pub(crate) mod turns;
 pub(crate) mod wait;

@@ -16,7 +16,7 @@ use rustix::process::Signal;
 
 use crate::common::load::Load;
 use crate::common::process::{Cluster, Process};
-use crate::common::relay::{NetworkFaults, Relay};
+use crate::common::relays::{NetworkFaults, Relays};
 use crate::common::wait::wait_until;
 use crate::common::writer::{Observer, Writer};
 
@@ -139,7 +139,7 @@ fn kills_and_pauses(cluster: Cluster) {
 }
 
 /// Rewrites the configurations to route all traffic through the relay.
-pub(crate) fn behind(relay: &Relay, cluster: &Cluster) {
+pub(crate) fn behind(relay: &Relays, cluster: &Cluster) {
     let files = all(cluster).map(|node| (node, cluster.node_toml(node)));
     for (from, file) in files.chain([(CLIENTS, cluster.client_toml())]) {
         let mut text = fs::read_to_string(&file).unwrap();
@@ -171,7 +171,7 @@ fn a_bad_network(cluster: Cluster) {
     let nodes = *all(&cluster).end();
     let addresses: Vec<SocketAddr> =
         cluster.addresses.iter().map(|address| address.parse().unwrap()).collect();
-    let relay = Relay::new(seed(), CLIENTS..=nodes, &addresses);
+    let relay = Relays::new(seed(), CLIENTS..=nodes, &addresses);
     behind(&relay, &cluster);
     let fixture = Fixture::new(cluster, "network");
 
@@ -185,7 +185,7 @@ fn a_bad_network(cluster: Cluster) {
         let doubled = NetworkFaults { doubled: 0.5, late: 0.2, later: ms(20), ..healthy };
         let mixed = NetworkFaults { late: 0.5, later: ms(80), ..healthy };
         let damaged = NetworkFaults { damaged: 0.1, ..healthy };
-        let fates = relay.fates();
+        let fates = &relay.fates;
         for (name, faults, injected) in [
             ("slow", slow, &fates.passed),
             ("lossy", lossy, &fates.lost),

@@ -7,7 +7,7 @@ use quorate_conformance::budget;
 
 use crate::chaos::{CLIENTS, behind};
 use crate::common::process::Cluster;
-use crate::common::relay::{NetworkFaults, Relay};
+use crate::common::relays::{NetworkFaults, Relays};
 use crate::common::watcher::Watched;
 use crate::common::writer::Observer;
 
@@ -40,7 +40,7 @@ fn watcher_on_a_partitioned_leader_moves_or_warns() {
     let cluster = Cluster::new(3, "raft");
     let addresses: Vec<SocketAddr> =
         cluster.addresses.iter().map(|address| address.parse().unwrap()).collect();
-    let relay = Relay::new(1, CLIENTS..=3, &addresses);
+    let relay = Relays::new(1, CLIENTS..=3, &addresses);
     // Clients connect directly, so that only the nodes lose each other.
     let direct = fs::read(cluster.client_toml()).unwrap();
     behind(&relay, &cluster);

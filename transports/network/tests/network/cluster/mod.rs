@@ -179,3 +179,10 @@ impl Network for RelayedNetwork {
         self.relays.lock().unwrap().clear();
     }
 }
+
+impl Relay {
+    /// Starts a relay of the tested protocol.
+    pub(crate) async fn to(target: SocketAddr) -> Self {
+        if is_tcp() { Self::tcp(target).await } else { Self::udp(target, 0, Arc::default()).await }
+    }
+}
