@@ -1,17 +1,18 @@
 //! In-process clusters with the default configuration.
 
+use std::convert::identity;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_driver_raft::{RaftConfig, RaftDriver};
+use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    ClusterId, Driver, Durability, Env, GroupId, MonotonicClock, NodeId, Replicator, Session,
-    ShardKey, StateMachine,
+    Driver, Durability, GroupId, NodeId, Replicator, Session, ShardKey, StateMachine,
 };
 use tempfile::TempDir;
 
@@ -20,6 +21,7 @@ use super::contest::{Entrant, Load};
 use super::counting_disk::CountingDisk;
 use super::machine::Machine;
 use super::network::Network;
+use super::nodes::{CLUSTER, Nodes, agreed_leader};
 use super::typed;
 
 /// How many nodes a Raft cluster has.
@@ -27,8 +29,6 @@ pub(crate) const NODES: u64 = 3;
 
 /// The size of a quorum cluster: the smallest that tolerates one Byzantine validator.
 const VALIDATORS: u64 = 4;
-
-const CLUSTER: [u8; 16] = [7; 16];
 
 /// The time allowed for an election, generous enough for a busy machine.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -101,56 +101,55 @@ impl Cluster {
     pub(crate) async fn open_with(
         spec: Spec,
         parent: &Path,
-        mut make: impl FnMut() -> Box<dyn StateMachine>,
+        make: impl FnMut() -> Box<dyn StateMachine>,
     ) -> Self {
-        let Spec { kind, network, durability, groups, .. } = spec;
-        let directory = tempfile::tempdir_in(parent).expect("a directory for the data");
-        let members: Vec<_> = match kind {
-            Kind::Raft => (1..=NODES).map(NodeId::new).collect(),
-            Kind::Quorum(_) | Kind::SignedFrames | Kind::OneDown => {
-                (1..=VALIDATORS).map(NodeId::new).collect()
+        let validators = |scheme, change: fn(Genesis) -> Genesis| {
+            (voting(scheme, change), QuorumConfig::default())
+        };
+        let quorum = match spec.kind {
+            Kind::Raft => {
+                let driver = (RaftDriver, RaftConfig::default());
+                return Self::start(driver, NODES, spec, parent, make).await;
             }
-            Kind::Local => vec![NodeId::new(1)],
+            Kind::Local => {
+                return Self::start((Local, LocalConfig::default()), 1, spec, parent, make).await;
+            }
+            Kind::Quorum(scheme) => validators(scheme, identity),
+            Kind::SignedFrames => validators(Scheme::Ed25519, Genesis::with_signed_frames),
+            Kind::OneDown => validators(Scheme::Ed25519, identity),
         };
-        let voting = match kind {
-            Kind::Quorum(scheme) => voting(scheme, &members, |genesis| genesis),
-            Kind::SignedFrames => voting(Scheme::Ed25519, &members, Genesis::with_signed_frames),
-            Kind::OneDown => voting(Scheme::Ed25519, &members, |genesis| genesis),
-            Kind::Raft | Kind::Local => QuorumDriver::default(),
-        };
-        let mut transports = network.connect(ClusterId::new(CLUSTER), &members);
-        let (mut nodes, mut disks) = (Vec::new(), Vec::new());
-        for node in &members {
-            let path = directory.path().join(node.to_string());
-            let disk = Arc::new(CountingDisk::new(&path));
-            let mut config = HostConfig::default();
-            config.cluster = Some(ClusterId::new(CLUSTER));
-            config.groups = groups;
-            config.disk = Some(Arc::<CountingDisk>::clone(&disk));
-            let clock = Arc::new(MonotonicClock::new());
-            let mut env = Env::new(*node, path, clock, node.number());
-            env.members.clone_from(&members);
-            env.durability = durability;
-            env.transport = transports.remove(node);
-            let machine = make();
-            let opened = match kind {
-                Kind::Raft => {
-                    Hosted::new(RaftDriver, config).open(RaftConfig::default(), env, machine).await
-                }
-                Kind::Quorum(_) | Kind::SignedFrames | Kind::OneDown => {
-                    let hosted = Hosted::new(voting.clone(), config);
-                    hosted.open(QuorumConfig::default(), env, machine).await
-                }
-                Kind::Local => {
-                    Hosted::new(Local, config).open(LocalConfig::default(), env, machine).await
-                }
-            };
-            nodes.push(opened.expect("a node opens on an empty directory"));
+        Self::start(quorum, VALIDATORS, spec, parent, make).await
+    }
+
+    async fn start<D: EngineDriver + Clone>(
+        driver: (D, D::Config),
+        count: u64,
+        spec: Spec,
+        parent: &Path,
+        mut make: impl FnMut() -> Box<dyn StateMachine>,
+    ) -> Self
+    where
+        Hosted<D>: Driver<Config = D::Config>,
+    {
+        let members = Vec::from_iter((1..=count).map(NodeId::new));
+        let machines = Mutex::new(Vec::from_iter(members.iter().map(|_| make())).into_iter());
+        let machine = move || machines.lock().unwrap().next().expect("each node starts once");
+        let mut nodes = Nodes::with_driver(driver, count, spec.durability, Box::new(machine));
+        nodes.directory = tempfile::tempdir_in(parent).expect("a directory for the data");
+        nodes.config = HostConfig::default();
+        (nodes.config.cluster, nodes.config.groups) = (Some(CLUSTER), spec.groups);
+        let transports = spec.network.connect(CLUSTER, &members);
+        nodes.network = Some(Box::new(move |node| transports.get(&node).cloned()));
+        let mut disks = Vec::new();
+        for node in members {
+            let disk = Arc::new(CountingDisk::new(&nodes.path(node)));
+            nodes.set_disk(node, Arc::<CountingDisk>::clone(&disk));
             disks.push(disk);
         }
-        let mut cluster = Self { disks, nodes, spec, _directory: directory };
+        let nodes = nodes.open().await;
+        let mut cluster = Self { disks, nodes: nodes.nodes(), spec, _directory: nodes.directory };
         cluster.leaders().await;
-        if kind == Kind::OneDown {
+        if spec.kind == Kind::OneDown {
             let last = cluster.nodes.pop().expect("the cluster has four nodes");
             last.close().await.expect("a node closes");
         }
@@ -161,8 +160,8 @@ impl Cluster {
     async fn leaders(&self) -> Vec<usize> {
         let agreed = async {
             loop {
-                let groups = 0..self.spec.groups as usize;
-                match groups.map(|group| self.leader(group)).collect() {
+                let index = |group| Some(agreed_leader(&self.nodes, group)?.number() as usize - 1);
+                match (0..self.spec.groups as usize).map(index).collect() {
                     Some(leaders) => return leaders,
                     None => tokio::time::sleep(Duration::from_millis(20)).await,
                 }
@@ -170,13 +169,6 @@ impl Cluster {
         };
         let elected = tokio::time::timeout(ELECTION_TIMEOUT, agreed).await;
         elected.expect("nodes that reach each other elect a leader")
-    }
-
-    /// Returns the index of a group's leader, if all nodes agree on it.
-    fn leader(&self, group: usize) -> Option<usize> {
-        let mut leaders = self.nodes.iter().map(|node| node.status().groups[group].leader);
-        let first = leaders.next()??;
-        leaders.all(|leader| leader == Some(first)).then(|| first.number() as usize - 1)
     }
 
     /// Returns the index and the handle of the first group's leader.
@@ -234,30 +226,19 @@ impl Cluster {
 }
 
 /// Returns a quorum driver whose validators have one vote each.
-fn voting(
-    scheme: Scheme,
-    members: &[NodeId],
-    change: impl FnOnce(Genesis) -> Genesis,
-) -> QuorumDriver {
-    let generate =
-        |_| Arc::new(SigningKey::generate(scheme).expect("the system has a random source"));
-    let keys: Vec<_> = members.iter().map(generate).collect();
-    let validator = |(node, key): (&NodeId, &Arc<SigningKey>)| Validator {
-        node: node.number(),
+fn voting(scheme: Scheme, change: fn(Genesis) -> Genesis) -> QuorumDriver {
+    let generate = |node| (node, Arc::new(SigningKey::generate(scheme).expect("a random source")));
+    let keys = Vec::from_iter((1..=VALIDATORS).map(generate));
+    let validators = keys.iter().map(|(node, key)| Validator {
+        node: *node,
         power: 1,
         key: key.public().clone(),
-    };
-    let validators = members.iter().zip(&keys).map(validator).collect();
-    let genesis = Genesis::new(CLUSTER, FaultModel::Byzantine, scheme, 500, validators)
-        .expect("the genesis is valid");
-    let genesis = change(genesis);
-    QuorumDriver::with_setups(
-        members
-            .iter()
-            .copied()
-            .zip(keys)
-            .map(|(node, key)| (node, Setup::new(genesis.clone(), key))),
-    )
+    });
+    let genesis =
+        Genesis::new(CLUSTER.bytes(), FaultModel::Byzantine, scheme, 500, validators.collect());
+    let genesis = change(genesis.expect("the genesis is valid"));
+    let setup = |(node, key)| (NodeId::new(node), Setup::new(genesis.clone(), key));
+    QuorumDriver::with_setups(keys.into_iter().map(setup))
 }
 
 /// Returns a shard that maps to `group`.

@@ -3,11 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, GroupId, Outcomes, Pair, RestoreError, StateMachine,
-};
+use quorate_replicator::StateMachine;
 use quorate_shard::{Shards, kv::Op};
 
+use super::counter::Counter;
 use super::keys::{BYTES, Numbers};
 use super::typed;
 
@@ -61,33 +60,5 @@ impl Payloads {
             Machine::Kv => Op::put(&self.numbers.key(), &self.bytes).encode(),
             Machine::Typed => typed::put(self.numbers.key(), self.bytes.clone()),
         }
-    }
-}
-
-#[derive(Debug, Default)]
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
-        for _ in batch.frames {
-            self.0 += 1;
-            outcomes.answer(Bytes::copy_from_slice(&self.0.to_le_bytes()));
-        }
-    }
-
-    fn begin_checkpoint(&mut self) -> CheckpointPairs {
-        Box::new([Pair::put("count", self.0.to_le_bytes().to_vec())].into_iter())
-    }
-
-    fn restore(&mut self, _: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
-        Ok(())
-    }
-
-    fn sibling(&mut self, _: GroupId) -> Option<Box<dyn StateMachine>> {
-        Some(Box::<Self>::default())
-    }
-
-    fn may_block(&self) -> bool {
-        false
     }
 }

@@ -1,5 +1,8 @@
 //! The single-threaded cost of the host core: propose, batch, decide, apply, answer.
 
+#[path = "../../host/tests/support/counter.rs"]
+mod counter;
+
 use std::hint::black_box;
 use std::time::Duration;
 
@@ -12,6 +15,8 @@ use quorate_engine::{
 use quorate_replicator::*;
 use quorate_storage::Recovered;
 
+use self::counter::Counter;
+
 #[derive(Debug)]
 enum Numbers {}
 
@@ -22,27 +27,6 @@ impl Responders for Numbers {
     type Decision = u64;
     type Subscribe = u64;
     type Admin = u64;
-}
-
-/// Counts the frames and answers with the count.
-#[derive(Debug, Default)]
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
-        for _ in batch.frames {
-            self.0 += 1;
-            outcomes.answer(self.0.to_le_bytes().to_vec());
-        }
-    }
-
-    fn begin_checkpoint(&mut self) -> CheckpointPairs {
-        Box::new(std::iter::empty())
-    }
-
-    fn restore(&mut self, _: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
-        Ok(())
-    }
 }
 
 fn open() -> HostCore<Numbers> {

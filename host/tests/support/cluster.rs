@@ -1,6 +1,6 @@
 //! A cluster in one process, with real threads and files, which `quorate::testing` does not have.
 
-#![allow(dead_code, reason = "each test uses what it needs")]
+#![allow(dead_code, reason = "each test and benchmark uses what it needs")]
 
 #[path = "turn.rs"]
 mod turn;
@@ -10,8 +10,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use quorate_conformance::replicator::Cluster;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
@@ -52,7 +50,7 @@ pub(crate) struct Nodes<D: EngineDriver> {
     pub(crate) config: HostConfig,
     pub(crate) driver: D,
     pub(crate) driver_config: D::Config,
-    durability: Durability,
+    pub(crate) durability: Durability,
     founders: Vec<NodeId>,
     machine: Maker,
     nodes: Mutex<Vec<Option<Arc<dyn Replicator>>>>,
@@ -60,7 +58,7 @@ pub(crate) struct Nodes<D: EngineDriver> {
     disks: Mutex<BTreeMap<NodeId, Arc<dyn Disk>>>,
     /// Weak, so that a transport ends with its node.
     transports: Mutex<BTreeMap<NodeId, Weak<dyn Transport>>>,
-    directory: TempDir,
+    pub(crate) directory: TempDir,
 }
 
 impl<D: EngineDriver> std::fmt::Debug for Nodes<D> {
@@ -158,13 +156,8 @@ where
     /// Waits until all running nodes agree on a leader, and returns it.
     pub(crate) async fn leader(&self) -> NodeId {
         loop {
-            let nodes = self.nodes();
-            let led: Vec<_> = nodes.iter().map(|node| node.status().groups[0].leader).collect();
-            if let Some(Some(leader)) = led.first()
-                && led.iter().all(|other| *other == Some(*leader))
-                && nodes.iter().any(|node| node.status().node == *leader)
-            {
-                return *leader;
+            if let Some(leader) = agreed_leader(&self.nodes(), 0) {
+                return leader;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -207,38 +200,10 @@ where
     }
 }
 
-/// The adapter for the replicator conformance suite.
-#[async_trait]
-impl<D: EngineDriver + Clone + std::fmt::Debug> Cluster for Nodes<D>
-where
-    Hosted<D>: Driver<Config = D::Config>,
-{
-    fn nodes(&self) -> Vec<Arc<dyn Replicator>> {
-        self.nodes()
-    }
-
-    async fn restart(&self, node: usize) -> bool {
-        if self.durability == Durability::Memory {
-            return false;
-        }
-        let node = NodeId::new(node as u64 + 1);
-        self.node(node).close().await.unwrap();
-        self.forget(node);
-        self.start(node).await.unwrap();
-        true
-    }
-
-    async fn stall(&self, _: usize, stalled: bool) -> bool {
-        if self.nodes().len() == 1 || self.network.is_some() {
-            return false;
-        }
-        self.cut_all(stalled);
-        true
-    }
-
-    async fn close(&self) {
-        for node in self.nodes() {
-            node.close().await.unwrap();
-        }
-    }
+/// Returns the leader of a group, if it is one of `nodes`, and they all agree on it.
+pub(crate) fn agreed_leader(nodes: &[Arc<dyn Replicator>], group: usize) -> Option<NodeId> {
+    let statuses = Vec::from_iter(nodes.iter().map(|node| node.status()));
+    let leader = statuses.first()?.groups[group].leader?;
+    let is_agreed = statuses.iter().all(|it| it.groups[group].leader == Some(leader));
+    (is_agreed && statuses.iter().any(|it| it.node == leader)).then_some(leader)
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use quorate_conformance::budget;
@@ -9,8 +10,11 @@ use quorate_conformance::replicator::{
     Cluster, MachineMaker, ReplicatorFactory, a_restart_keeps_everything,
     concurrent_proposers_share_one_order, replicator, retried_frame_is_applied_once,
 };
+use quorate_engine::engine::EngineDriver;
+use quorate_host::Hosted;
+use quorate_replicator::{Driver, Durability, NodeId, Replicator};
 
-use crate::cluster::Maker;
+use crate::cluster::{Maker, Nodes};
 
 type Opening = Pin<Box<dyn Future<Output = Box<dyn Cluster>> + Send>>;
 
@@ -69,4 +73,40 @@ pub(crate) async fn core_cases(factory: Factory) {
     }
     retried_frame_is_applied_once(&factory).await;
     a_restart_keeps_everything(&factory).await;
+}
+
+/// The adapter for the replicator conformance suite.
+#[async_trait]
+impl<D: EngineDriver + Clone + fmt::Debug> Cluster for Nodes<D>
+where
+    Hosted<D>: Driver<Config = D::Config>,
+{
+    fn nodes(&self) -> Vec<Arc<dyn Replicator>> {
+        self.nodes()
+    }
+
+    async fn restart(&self, node: usize) -> bool {
+        if self.durability == Durability::Memory {
+            return false;
+        }
+        let node = NodeId::new(node as u64 + 1);
+        self.node(node).close().await.unwrap();
+        self.forget(node);
+        self.start(node).await.unwrap();
+        true
+    }
+
+    async fn stall(&self, _: usize, stalled: bool) -> bool {
+        if self.nodes().len() == 1 || self.network.is_some() {
+            return false;
+        }
+        self.cut_all(stalled);
+        true
+    }
+
+    async fn close(&self) {
+        for node in self.nodes() {
+            node.close().await.unwrap();
+        }
+    }
 }
