@@ -400,9 +400,7 @@ fn contained<T, E: Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, St
 mod tests {
     use bytes::Bytes;
     use quorate_replicator::Pair;
-    use quorate_storage::{
-        CheckpointMode, Disk, Log, LogConfig, LogMode, OpenMode, Opening, SimDisk,
-    };
+    use quorate_storage::{CheckpointMode, Log, LogConfig, LogMode, Opening, SimDisk};
 
     use super::*;
     use crate::placement::Placement;
@@ -423,60 +421,77 @@ mod tests {
         assert!(full.should_retry(None));
     }
 
+    fn open_store(disk: &SimDisk) -> Arc<CheckpointStore> {
+        let (disk, mode) = (Arc::new(disk.clone()), CheckpointMode::Create);
+        Arc::new(CheckpointStore::open(disk, Group::new(0), mode, 1 << 20).unwrap())
+    }
+
+    fn file_bytes(disk: &SimDisk) -> u64 {
+        CheckpointStore::file_bytes(disk, Group::new(0)).unwrap()
+    }
+
+    /// Returns a checkpoint that keeps the first `kept` of 400 large pairs, and removes the others.
+    fn job(index: Index, kept: u32) -> CheckpointJob {
+        let pair = move |number: u32| Pair {
+            key: Bytes::copy_from_slice(&number.to_be_bytes()),
+            value: (number < kept).then(|| Bytes::from(vec![7; 8 << 10])),
+        };
+        CheckpointJob {
+            index,
+            mark: Bytes::new(),
+            state: [0; 32],
+            words: Vec::new(),
+            own: Vec::new(),
+            machine: Box::new((0..400).map(pair)),
+            host: Box::new(std::iter::empty()),
+        }
+    }
+
+    fn new_shared() -> Arc<Shared> {
+        Arc::new(Shared::new(Arc::new(Inbox::new(1, Placement::new(false))), Vec::new(), 1))
+    }
+
+    /// Runs the checkpoint thread from its start until it has stored `job`.
+    fn run(store: Arc<CheckpointStore>, shared: &Arc<Shared>, job: Option<CheckpointJob>) {
+        let floors = BTreeMap::new();
+        let opening = Opening { store: [1; 16], durable_lsn: 0, floors, mode: LogMode::Create };
+        let (log, _) = Log::open(Arc::new(SimDisk::new(1)), LogConfig::small(), &opening).unwrap();
+        let (shared, deadline) = (Arc::clone(shared), CloseDeadline::default());
+        let keep = Box::new(|_, _| Ok(()));
+        let mut worker =
+            checkpoints(vec![store], false, None, log.reader(), shared, deadline, keep).unwrap();
+        job.into_iter().for_each(|job| worker.submit(CheckpointWork::Store(0, job, None, None)));
+        assert!(worker.join());
+    }
+
     #[test]
     fn checkpoint_file_shrinks_with_its_state() {
-        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
-        let opening = Opening {
-            store: [1; 16],
-            durable_lsn: 0,
-            floors: BTreeMap::new(),
-            mode: LogMode::Create,
-        };
-        let (log, _) = Log::open(Arc::clone(&disk), LogConfig::small(), &opening).unwrap();
-        let bytes = || {
-            let file = disk.open("checkpoint/g0.redb", OpenMode::Read).unwrap();
-            file.len().unwrap()
-        };
-        // The second run deletes all but a few pairs.
-        let mut before = 0;
+        let disk = SimDisk::new(1);
+        run(open_store(&disk), &new_shared(), Some(job(1, 400)));
+        let before = file_bytes(&disk);
+        run(open_store(&disk), &new_shared(), Some(job(2, 10)));
+        assert!(file_bytes(&disk) < before / 4, "{before} bytes became {}", file_bytes(&disk));
+    }
+
+    /// The writes bypass the thread, as if the process was killed before it could shrink the file.
+    #[test]
+    fn shrink_is_attempted_at_the_start_and_its_failure_shows_until_one_succeeds() {
+        let (disk, shared) = (SimDisk::new(1), new_shared());
+        let store = open_store(&disk);
         for (index, kept) in [(1, 400), (2, 10)] {
-            let open = CheckpointStore::open(
-                Arc::clone(&disk),
-                Group::new(0),
-                CheckpointMode::Create,
-                1 << 20,
-            );
-            let stores = vec![Arc::new(open.unwrap())];
-            let inbox = Arc::new(Inbox::new(1, Placement::new(false)));
-            let mut worker = checkpoints(
-                stores,
-                false,
-                None,
-                log.reader(),
-                Arc::new(Shared::new(inbox, Vec::new(), 1)),
-                CloseDeadline::default(),
-                Box::new(|_, _| Ok(())),
-            )
-            .unwrap();
-            let pair = move |number: u32| Pair {
-                key: Bytes::copy_from_slice(&number.to_be_bytes()),
-                value: (number < kept).then(|| Bytes::from(vec![7; 8 << 10])),
-            };
-            let job = CheckpointJob {
-                index,
-                mark: Bytes::new(),
-                state: [0; 32],
-                words: Vec::new(),
-                own: Vec::new(),
-                machine: Box::new((0..400).map(pair)),
-                host: Box::new(std::iter::empty()),
-            };
-            worker.submit(CheckpointWork::Store(0, job, None, None));
-            assert!(worker.join());
-            match index {
-                1 => before = bytes(),
-                _ => assert!(bytes() < before / 4, "{before} bytes became {}", bytes()),
-            }
+            store.write(job(index, kept).into_write(0)).unwrap();
         }
+        let before = file_bytes(&disk);
+        let failures = || shared.status_cache().metrics.shrink_failures.clone();
+
+        disk.set_capacity(Some(disk.used()));
+        run(Arc::clone(&store), &shared, None);
+        assert!(failures()[&GroupId::new(0)].contains("g0 keeps unused space"), "{:?}", failures());
+        assert_eq!(file_bytes(&disk), before);
+
+        disk.set_capacity(None);
+        run(store, &shared, None);
+        assert_eq!(failures(), BTreeMap::new());
+        assert!(file_bytes(&disk) < before / 4, "{before} bytes became {}", file_bytes(&disk));
     }
 }
