@@ -3,10 +3,10 @@
 //! `QUORATE_TEST_OLD_BINARY` is the absolute path of an older program, of any protocol version.
 //! Without it, this program plays that part with `node.protocol_max = 1`.
 
-use std::env;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
+use std::{env, fs};
 
 use quorate::{NodeConfig, Status};
 use rustix::process::Signal;
@@ -17,6 +17,9 @@ use crate::common::{Ended, TestDir};
 
 /// Writes that each writer completes in each step.
 const WRITES: usize = 30;
+
+/// The log that nodes retain in the test of snapshots.
+const RETAIN_BYTES: usize = 512 << 10;
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
@@ -83,13 +86,17 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    fn begin(driver: &str, count: usize) -> Self {
+    /// `settings` is appended to the configuration of each node.
+    fn begin(driver: &str, count: usize, settings: &str) -> Self {
         let cluster = Cluster { place: TestDir::new(), addresses: free_addresses(count) };
         let named = cluster.addresses.iter().zip(1..).map(|(at, node)| format!("n{node}={at}"));
         let mut init = Program::Old.command(&cluster.place);
         init.args(["init-cluster", "--out", "cluster", "--driver", driver, "--nodes"]);
         init.arg(named.collect::<Vec<_>>().join(","));
         succeed(init);
+        for file in (1..=count as u64).map(|node| cluster.node_toml(node)) {
+            fs::write(&file, fs::read_to_string(&file).unwrap() + settings).unwrap();
+        }
         let cluster = cluster.with_patient_client();
         let serve = |node| Process::spawn(Program::Old.at(&cluster, node, "serve"));
         let nodes = (1..=count as u64).map(serve).collect();
@@ -107,12 +114,33 @@ impl Upgrade {
 
     /// Restarts a node with `program`. Returns whether the old program could read its directory.
     fn restart(&mut self, node: u64, program: Program) -> bool {
+        self.restart_after(node, program, Self::write)
+    }
+
+    /// Restarts a node with `program`, after the others have trimmed the log that it has missed.
+    fn restart_with_snapshot(&mut self, node: u64, program: Program) {
+        self.restart_after(node, program, |upgrade| {
+            upgrade.write();
+            let applied = |all: &[Status]| all.iter().map(|it| it.groups[0].applied).max();
+            let missed = upgrade.observer.wait_for("a status", applied) + 1;
+            let value = "v".repeat(RETAIN_BYTES / 5);
+            for key in 0..20 {
+                upgrade.old_client(&["kv", "put", "acme/large", &key.to_string(), &value]);
+            }
+            upgrade.observer.wait_for("a trimmed log on all running nodes", |all| {
+                let has_trimmed = |it: &&Status| it.groups[0].log_first > missed;
+                (all.iter().filter(has_trimmed).count() == upgrade.nodes.len()).then_some(())
+            });
+        });
+    }
+
+    fn restart_after(&mut self, node: u64, program: Program, meanwhile: fn(&Self)) -> bool {
         let at = usize::try_from(node - 1).unwrap();
         let process = self.nodes.remove(at);
         process.signal(Signal::TERM);
         let (code, log) = process.end();
         assert_eq!(code, 0, "{log}");
-        self.write();
+        meanwhile(self);
         succeed(Program::New.at(&self.cluster, node, "rehearse"));
         let is_readable = Ended::of(Program::Old.at(&self.cluster, node, "verify")).code == 0;
         self.nodes.insert(at, Process::spawn(program.at(&self.cluster, node, "serve")));
@@ -135,10 +163,21 @@ impl Upgrade {
         command.arg("--connect").arg(self.cluster.client_toml()).args(arguments);
         succeed(command)
     }
+
+    /// Checks that each node has each acknowledged write once.
+    fn finish(self, driver: &str) {
+        let Self { nodes, writers, observer, cluster } = self;
+        let observer_of = |node| Observer::new(&cluster.client_of(&[node]));
+        let observers = Vec::from_iter((1..=nodes.len() as u64).map(observer_of));
+        let writes: usize = writers.into_iter().map(|writer| writer.finish(&observers)).sum();
+        observer.same_history(nodes.len());
+        cluster.close(nodes);
+        println!("{driver}: each node has all {writes} acknowledged writes, each applied once");
+    }
 }
 
 fn roll(driver: &str, count: u64) {
-    let mut upgrade = Upgrade::begin(driver, usize::try_from(count).unwrap());
+    let mut upgrade = Upgrade::begin(driver, usize::try_from(count).unwrap(), "");
     if old_binary().is_some() {
         for node in 1..=count {
             assert!(upgrade.restart(node, Program::HeldBack));
@@ -162,14 +201,7 @@ fn roll(driver: &str, count: u64) {
         upgrade.old_client(&["kv", "put", "acme/old", "client", "works"]);
         assert_eq!(upgrade.old_client(&["kv", "get", "acme/old", "client"]), "works");
     }
-
-    let Upgrade { nodes, writers, observer, cluster } = upgrade;
-    let observers: Vec<_> =
-        (1..=count).map(|it| Observer::new(&cluster.client_of(&[it]))).collect();
-    let writes: usize = writers.into_iter().map(|writer| writer.finish(&observers)).sum();
-    observer.same_history(nodes.len());
-    cluster.close(nodes);
-    println!("{driver}: each node has all {writes} acknowledged writes, each applied once");
+    upgrade.finish(driver);
 }
 
 #[test]
@@ -180,4 +212,15 @@ fn rolling_upgrade_of_raft_loses_no_acknowledged_write() {
 #[test]
 fn rolling_upgrade_of_validators_loses_no_acknowledged_write() {
     roll("quorum", 4);
+}
+
+#[test]
+fn validators_of_both_programs_send_each_other_snapshots() {
+    let mut upgrade = Upgrade::begin("quorum", 4, &format!("\n[retain]\nbytes = {RETAIN_BYTES}\n"));
+    // The first snapshot comes from old validators only, and the last one from new ones only.
+    for node in 1..=3 {
+        upgrade.restart_with_snapshot(node, Program::HeldBack);
+    }
+    upgrade.restart_with_snapshot(4, Program::Old);
+    upgrade.finish("quorum");
 }
