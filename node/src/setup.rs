@@ -4,6 +4,7 @@ pub(crate) mod arguments;
 pub(crate) mod card;
 pub(crate) mod certs;
 pub(crate) mod cluster;
+mod files;
 pub(crate) mod founding;
 pub(crate) mod init_cluster;
 pub(crate) mod own_keys;

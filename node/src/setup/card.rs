@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
 use crate::nodes::address::NodeAt;
+use crate::setup::files::replace;
 use crate::terminal::escape::escaped;
-use crate::terminal::output_file;
 
 /// Room for a genesis of the largest size.
 const FILE_BYTES_MAX: u64 = 2 << 20;
@@ -125,6 +125,5 @@ fn read<T: DeserializeOwned>(path: &Path, expected: &str) -> Result<T, Failure> 
 }
 
 fn write(path: &Path, content: &impl Serialize) -> Result<(), Failure> {
-    let text = toml::to_string(content).map_err(Failure::service)?;
-    output_file::replace(path, text.as_bytes()).map_err(|error| Failure::file(path, &error))
+    replace(path, toml::to_string(content).map_err(Failure::service)?)
 }

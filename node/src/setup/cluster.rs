@@ -26,7 +26,6 @@ pub(crate) mod services;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -37,8 +36,8 @@ use crate::exit::Failure;
 use crate::nodes::address::{Address, NodeAt};
 use crate::setup::arguments::QUIC;
 use crate::setup::card::Bundle;
+use crate::setup::files::replace;
 use crate::setup::founding::{Founding, GENESIS_FILE, QUORUM, read_genesis};
-use crate::terminal::output_file::{self, Access, OutputFile};
 
 /// The file that describes the cluster. Existing clusters depend on these file names.
 const CLUSTER_FILE: &str = "cluster.toml";
@@ -264,24 +263,4 @@ impl Cluster {
 /// continues without the lock.
 pub(crate) fn lock(directory: &Path) -> Option<fs::File> {
     fs::File::open(directory.join(".")).ok().filter(|it| it.lock().is_ok())
-}
-
-/// Atomically replaces a file that is not secret.
-pub(crate) fn replace(path: &Path, text: impl AsRef<[u8]>) -> Result<(), Failure> {
-    output_file::replace(path, text.as_ref()).map_err(|error| Failure::file(path, &error))
-}
-
-pub(crate) fn replace_secret(path: &Path, text: &str) -> Result<(), Failure> {
-    let output = OutputFile::create(path, Access::Secret);
-    let written =
-        output.and_then(|it| it.file().write_all(text.as_bytes()).and_then(|()| it.commit()));
-    written.map_err(|error| Failure::file(path, &error))
-}
-
-/// Reads a file that counts as empty if it is missing.
-pub(crate) fn read_if_present(file: &Path) -> Result<String, Failure> {
-    match fs::read_to_string(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        read => read.map_err(|error| Failure::file(file, &error)),
-    }
 }

@@ -23,9 +23,8 @@ use crate::setup::arguments::{InitValidatorArgs, InstallArgs, QUIC};
 use crate::setup::card::{Bundle, Card};
 use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE, client_toml, node_toml};
 use crate::setup::cluster::issuer::create_atomically;
-use crate::setup::cluster::{
-    AUTHORITY_FILE, Cluster, lock, read_if_present, replace, replace_secret,
-};
+use crate::setup::cluster::{AUTHORITY_FILE, Cluster, lock};
+use crate::setup::files::{read_if_present, replace, replace_secret};
 use crate::setup::founding::{self, Founding, GENESIS_FILE, KEY_FILE, QUORUM, read_genesis};
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;

@@ -8,7 +8,8 @@ use serde_json::json;
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::setup::arguments::NewTokenArgs;
-use crate::setup::cluster::{lock, read_if_present, replace_secret};
+use crate::setup::cluster::lock;
+use crate::setup::files::{read_if_present, replace_secret};
 use crate::terminal::output::print_as;
 use crate::terminal::stderr::eprint_line;
 

@@ -13,13 +13,11 @@ use quorate::tls::{
 };
 
 use super::configs::{NODE_FILE, client_toml, node_toml, shared_toml};
-use super::{
-    AUTHORITY_FILE, Cluster, RETIRED_FILE, SECRET_FILE, SHARED_DIRECTORY, read_if_present, replace,
-    replace_secret, revoked,
-};
+use super::{AUTHORITY_FILE, Cluster, RETIRED_FILE, SECRET_FILE, SHARED_DIRECTORY, revoked};
 use crate::exit::Failure;
 use crate::nodes::address::NodeAt;
 use crate::setup::card::{Bundle, Card};
+use crate::setup::files::{read_if_present, replace, replace_secret};
 use crate::setup::founding;
 use crate::terminal::output_file::{self, Access, OutputDirectory, OutputFile};
 use crate::terminal::stderr::eprint_line;

@@ -8,8 +8,9 @@ use std::path::Path;
 
 use quorate::access::Policy;
 
-use super::{REVOKED_FILE, read_if_present, replace};
+use super::REVOKED_FILE;
 use crate::exit::Failure;
+use crate::setup::files::{read_if_present, replace};
 
 /// Returns a policy that has only the recorded revocations.
 pub(crate) fn read(directory: &Path) -> Result<Policy, Failure> {

@@ -8,11 +8,12 @@ use quorate::Config;
 use quorate_backup::Schedule;
 use toml::{Table, Value};
 
+use super::Cluster;
 use super::configs::{NODE_FILE, shared_toml};
-use super::{Cluster, replace, replace_secret};
 use crate::exit::Failure;
 use crate::plug_ins;
 use crate::setup::arguments::{InitClusterArgs, QUIC};
+use crate::setup::files::{replace, replace_secret};
 use crate::terminal::stderr::eprint_line;
 
 const TOKENS_FILE: &str = "tokens";
