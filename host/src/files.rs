@@ -256,6 +256,14 @@ impl LogSide {
         }
     }
 
+    /// See [`LogThread::take_free_bytes`].
+    pub(crate) fn take_free_bytes(&self) -> Option<u64> {
+        match self {
+            Self::Thread(thread) => thread.take_free_bytes(),
+            Self::Inline(_) | Self::Stepped(_) => None,
+        }
+    }
+
     /// See [`LogThread::maintain`].
     pub(crate) fn maintain(&mut self, now: Duration) {
         match self {

@@ -19,6 +19,7 @@ mod appliers;
 mod backup;
 mod build_id;
 mod carried;
+mod checkpoint_room;
 mod command;
 mod config;
 mod consent;

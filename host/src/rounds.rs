@@ -19,6 +19,7 @@ use quorate_replicator::{Clock, NodeId};
 
 use crate::added_groups::AddedGroups;
 use crate::appliers::Appliers;
+use crate::checkpoint_room::CheckpointRoom;
 use crate::command::{Command, ForGroup};
 use crate::evidence::EvidenceLog;
 use crate::files::{Files, LogSide};
@@ -79,6 +80,8 @@ pub(crate) struct Rounds {
     pub(crate) links: SharedLinks,
     /// `None` if retained log must stay even on a full disk.
     pub(crate) reclaimer: Option<Reclaimer>,
+    /// `None` if no state raises the log between its checkpoints.
+    pub(crate) room: Option<CheckpointRoom>,
     pub(crate) evidence: EvidenceLog,
     pub(crate) meter: Meter,
     /// Set by the last round: `Ok` if the node was closed, or the cause of a panic.
@@ -274,6 +277,13 @@ impl Rounds {
             for slot in &mut self.groups {
                 slot.core.storage_full(full, &mut slot.effects);
             }
+        }
+        if let Some(room) = &mut self.room
+            && let Some(free) = self.files.log.take_free_bytes()
+        {
+            let needs = self.groups.iter().map(|slot| slot.core.checkpoint_room());
+            let is_tight = room.check(free, needs.fold(0, u64::saturating_add));
+            self.groups.iter_mut().for_each(|slot| slot.core.set_space_tight(is_tight));
         }
         if let Some(reclaimer) = &mut self.reclaimer
             && reclaimer.attempt(self.files.log.take_low_space(), full)

@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use crate::added_groups::AddedGroups;
 use crate::appliers::Appliers;
 use crate::backup::Backups;
+use crate::checkpoint_room::CheckpointRoom;
 use crate::command::{Command, ForGroup};
 use crate::damage::marker;
 use crate::damage::quorum_query::Answerer;
@@ -249,6 +250,8 @@ pub(crate) fn start(
         links: SharedLinks::default(),
         unfit_to_lead: BTreeSet::new(),
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),
+        room: (config.checkpoint_log_bytes_max > config.checkpoint.log_bytes)
+            .then(|| CheckpointRoom::new(config.checkpoint.log_bytes)),
         evidence: EvidenceLog::default(),
         meter: Meter::new(Arc::clone(&shared), Arc::clone(&env.clock)),
         ended: None,

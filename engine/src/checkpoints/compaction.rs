@@ -11,7 +11,8 @@
 //!    even across restarts. A slow node takes fewer checkpoints but still shares many with the
 //!    others, so several nodes can attest to a snapshot.
 //! 2. A larger state has a larger power of two, so that checkpoints write a bounded share of what
-//!    the log writes. The size of the state is replicated, too.
+//!    the log writes. The size of the state is replicated, too. A node that is short of disk space
+//!    keeps the smallest power, whose multiples include those of the larger ones.
 //! 3. An idle group has a checkpoint at its last index. That one, and those by log time, wait much
 //!    longer unless they are [worth](Worth) their cost.
 //! 4. A requested checkpoint is at an index of its own. It moves none of the boundaries.
@@ -45,6 +46,9 @@ const ENTRY_BYTES: u64 = 256;
 /// The log between two checkpoints is at least this many times as large as the state.
 const LOG_PER_STATE: u64 = 8;
 
+/// A checkpoint file grows to about this many times the size of its state.
+const FILE_PER_STATE: u64 = 3;
+
 /// A timed checkpoint that is not worth its cost waits for this many intervals. It then still
 /// removes deleted data from the file, and trims the log by age. This must be a power of two.
 const DEFERRED_INTERVALS: u32 = 1024;
@@ -62,6 +66,7 @@ pub(crate) struct Compaction {
     policy: CheckpointPolicy,
     /// The largest step that the size of the state can cause.
     log_bytes_max: u64,
+    pub(crate) is_space_tight: bool,
     worth: Worth,
     retain: Retain,
     /// The newest stored checkpoint.
@@ -176,6 +181,7 @@ impl Compaction {
         Self {
             policy,
             log_bytes_max: 0,
+            is_space_tight: false,
             worth: Worth::new(u64::MAX, 0),
             retain,
             stored,
@@ -211,6 +217,11 @@ impl Compaction {
         Self { worth: Worth::new(small_bytes, state_bytes), ..self }
     }
 
+    /// Returns by how much the next checkpoints may enlarge their file.
+    pub(crate) const fn room(&self) -> u64 {
+        self.worth.state_bytes().saturating_mul(FILE_PER_STATE)
+    }
+
     /// Returns how many intervals a timed checkpoint waits.
     #[inline]
     const fn intervals(&self) -> u32 {
@@ -235,7 +246,8 @@ impl Compaction {
         // Skip a time-based checkpoint shortly after a size-based one.
         let is_time = passes(from.log_time.as_ms(), to.log_time.as_ms(), time_step)
             && now.saturating_sub(self.begun_at) >= self.policy.interval / 2;
-        let for_state = to.state_bytes.saturating_mul(LOG_PER_STATE).min(self.log_bytes_max);
+        let log_bytes_max = if self.is_space_tight { 0 } else { self.log_bytes_max };
+        let for_state = to.state_bytes.saturating_mul(LOG_PER_STATE).min(log_bytes_max);
         let step = self.step.max(power_of_two(for_state));
         self.is_at_step = is_time || passes(from_weight, to_weight, step);
         (self.applied_at, self.is_wanted_in_vain) = (now, false);

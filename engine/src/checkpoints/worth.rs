@@ -26,6 +26,10 @@ impl Worth {
         self.is_earned |= (from ^ to).leading_zeros() < state_bytes.leading_zeros();
     }
 
+    pub(super) const fn state_bytes(&self) -> u64 {
+        self.state_bytes
+    }
+
     /// Makes the next timed checkpoint worth it.
     pub(super) const fn earn(&mut self) {
         self.is_earned = true;

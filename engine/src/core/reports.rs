@@ -228,6 +228,17 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
+    /// Returns by how much the next checkpoints may enlarge their file.
+    pub const fn checkpoint_room(&self) -> u64 {
+        self.checkpoints.schedule.room()
+    }
+
+    /// Sets whether the log could soon take the [room](Self::checkpoint_room) of the checkpoints.
+    /// A large state then no longer raises the log between two of them.
+    pub const fn set_space_tight(&mut self, is_tight: bool) {
+        self.checkpoints.schedule.is_space_tight = is_tight;
+    }
+
     /// Frees disk space by dropping the older half of the log, regardless of what is retained.
     ///
     /// The next turn trims the entries that the stored checkpoint covers, and starts a checkpoint

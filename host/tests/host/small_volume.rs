@@ -9,8 +9,8 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{
-    Decision, Driver, Durability, Frame, Health, NodeId, ProposeError, Remedy, Replicator,
-    SessionId,
+    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Frame, Health, NodeId,
+    Outcomes, ProposeError, Remedy, Replicator, RestoreError, SessionId, StateMachine,
 };
 use quorate_storage::{Disk as _, OpenMode};
 
@@ -40,13 +40,20 @@ fn local() -> Nodes<Local> {
 }
 
 /// Opens the cluster with n1 on a small volume.
-async fn open<D: EngineDriver + Clone>(mut cluster: Nodes<D>) -> Nodes<D>
+async fn open<D: EngineDriver + Clone>(cluster: Nodes<D>) -> Nodes<D>
+where
+    Hosted<D>: Driver<Config = D::Config>,
+{
+    open_on(cluster, VOLUME_BYTES).await
+}
+
+async fn open_on<D: EngineDriver + Clone>(mut cluster: Nodes<D>, volume_bytes: u64) -> Nodes<D>
 where
     Hosted<D>: Driver<Config = D::Config>,
 {
     cluster.config.log.segment_bytes = SEGMENT_BYTES;
     cluster.config.log.block_bytes_max = 1 << 20;
-    cluster.set_disk(N1, Volume::new(VOLUME_BYTES));
+    cluster.set_disk(N1, Volume::new(volume_bytes));
     let cluster = cluster.open().await;
     let opened = cluster.node(N1).propose(Frame::open_session(SESSION, shard()), LONG).await;
     assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
@@ -104,6 +111,50 @@ async fn raft_node_gives_up_log_kept_for_followers() {
 async fn validator_keeps_accepting_writes() {
     let cluster = QuorumCluster::new(1, FaultModel::Crash, Durability::Disk, counter());
     write_more_than_fits_and_restart(cluster).await;
+}
+
+/// A counter that claims to have a large state.
+#[derive(Debug, Default)]
+struct Large(Counter);
+
+impl StateMachine for Large {
+    fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        self.0.apply(batch, outcomes);
+    }
+
+    fn begin_checkpoint(&mut self) -> CheckpointPairs {
+        self.0.begin_checkpoint()
+    }
+
+    fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
+        self.0.restore(reader)
+    }
+
+    fn checkpoint_bytes(&self) -> u64 {
+        64 << 20
+    }
+}
+
+#[tokio::test]
+async fn log_of_a_large_state_grows_only_while_its_checkpoint_would_fit() {
+    for (volume_bytes, is_tight) in [(150 << 20, true), (1 << 30, false)] {
+        let (local, large) = ((Local, LocalConfig::default()), || Box::<Large>::default() as _);
+        let mut cluster = Nodes::with_driver(local, 1, Durability::Disk, Box::new(large));
+        cluster.config.checkpoint.log_bytes = 1 << 20;
+        cluster.config.checkpoint.interval = Duration::from_secs(1 << 30);
+        cluster.config.checkpoint_log_bytes_max = 512 << 20;
+        let cluster = open_on(cluster, volume_bytes).await;
+        let node = cluster.node(N1);
+        for serial in 1..=3 * SEGMENT_BYTES / FRAME_BYTES {
+            assert!(try_write(&*node, serial).await);
+        }
+        if is_tight {
+            until("a checkpoint", LONG, || node.status(), |it| it.groups[0].checkpoint > 0).await;
+        } else {
+            assert_eq!(node.status().groups[0].checkpoint, 0);
+        }
+        cluster.close().await;
+    }
 }
 
 #[tokio::test]

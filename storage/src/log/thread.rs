@@ -75,6 +75,8 @@ struct State {
     /// Whether the writer should also commit the writes that requested no flush.
     wants_flush: bool,
     low_space: bool,
+    /// The free space on the disk when the last segment began, until it is taken.
+    free_bytes: Option<u64>,
     health: Health,
     /// The writer's result, once it has exited.
     ended: Option<Result<(), LogError>>,
@@ -116,6 +118,7 @@ impl LogThread {
                 wants_fill: true,
                 wants_flush: false,
                 low_space: false,
+                free_bytes: None,
                 health: log.health(),
                 ended: None,
             }),
@@ -163,6 +166,12 @@ impl LogThread {
     /// Whether the log has started a segment on a nearly full disk since the last call.
     pub fn take_low_space(&self) -> bool {
         std::mem::take(&mut self.shared.state().low_space)
+    }
+
+    /// Returns the free space on the disk, if the log has started a segment since the last call.
+    /// Unlike the disk itself, this answers at once.
+    pub fn take_free_bytes(&self) -> Option<u64> {
+        self.shared.state().free_bytes.take()
     }
 
     /// Returns a handle that reports whether the disk is stalled.
@@ -347,7 +356,9 @@ impl Writer {
     fn note(&mut self, closing: bool) {
         let segment = self.log.active.segment;
         let rotated = std::mem::replace(&mut self.checked_segment, segment) != segment;
+        let free_bytes = rotated.then(|| self.log.disk.free_bytes()).flatten();
         let mut state = self.queue.state();
+        state.free_bytes = free_bytes.or(state.free_bytes);
         state.low_space |= rotated && self.log.low_space;
         self.feed.note(&self.log, &mut state.waiting);
         state.health = self.log.health();
@@ -461,6 +472,7 @@ mod tests {
             wants_fill,
             wants_flush: false,
             low_space: false,
+            free_bytes: None,
             health: Health::Ok,
             ended: None,
         };
