@@ -26,9 +26,9 @@
 //! leases cannot be renewed, because the lost decisions may have superseded them. They remain until
 //! they expire, so that their holders have time to stop.
 //!
-//! Tokens repeat only after restarting a single node with `durability = "memory"`. Stop the old
-//! holders first. Then reset the largest token in external systems, which would otherwise reject
-//! the new tokens.
+//! Tokens repeat after restarting a single node with `durability = "memory"`, or from an older copy
+//! of its directory. Stop the old holders first. Then reset the largest token in external systems,
+//! which would otherwise reject the new tokens.
 //!
 //! # Guarantees
 //!
