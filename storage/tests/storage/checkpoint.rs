@@ -837,7 +837,7 @@ fn failure_at_the_end_of_a_large_checkpoint_loses_nothing_and_reports_the_truth(
         let (store, disk) = prepare();
         disk.fail_at(op, fault);
         let written = store.write(&second);
-        // A caller that is told of a full disk keeps its log, and so cannot free the disk.
+        // After `NoRoom`, the node would not trim the log that this checkpoint covers.
         assert!(!matches!(written, Err(CheckpointError::NoRoom { .. })), "operation {op}");
         stored_despite_fault += usize::from(written.is_ok());
         check(&mut open(&sim(&disk.fork(Keep::None))).unwrap(), 2);
