@@ -125,7 +125,8 @@ impl Engine for QuorumEngine {
                 if self.log.record_checkpoint(index, &mark, view) {
                     self.catch_up.on_checkpoint(view, &self.log, out);
                 }
-                self.log.trim(trim_below.min(index + 1), view, out);
+                let below = self.catch_up.trim_below(trim_below.min(index + 1), view);
+                self.log.trim(below, view, out);
             }
             Input::Sealed { index, seal } => {
                 self.catch_up.on_sealed(index, seal, view, log, keys, out);
@@ -620,6 +621,7 @@ impl QuorumEngine {
         self.consensus.on_decided(first_proposer, is_change_waiting, &self.view);
         self.history_check.record_signed(&decision.header);
         self.compare_histories();
+        self.catch_up.on_decided(&decision);
         self.log.deliver(decision, &self.view.mark, after, out);
         self.view.decided_at = self.view.now;
         self.catch_up.schedule_announcement(&self.view, out);

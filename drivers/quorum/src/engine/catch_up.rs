@@ -19,6 +19,7 @@
 mod announcer;
 mod peers;
 mod requests;
+mod retention;
 mod server;
 mod snapshots;
 mod verify;
@@ -34,6 +35,7 @@ use quorate_storage::{Entry, Index, Seal};
 use self::announcer::{Announcer, notify_lagging, send_status};
 pub(super) use self::peers::Peers;
 use self::requests::{Requests, Response};
+use self::retention::{Lagging, Retention};
 use self::server::Server;
 use self::snapshots::Snapshots;
 use super::decision::Decision;
@@ -51,6 +53,7 @@ pub(super) struct CatchUp {
     peers: Peers,
     announcer: Announcer,
     requests: Requests,
+    retention: Retention,
     server: Server,
     snapshots: Snapshots,
     /// Whether a node without any height must get a snapshot, although the log begins at height 1.
@@ -242,16 +245,26 @@ impl CatchUp {
         tickets: &mut Tickets,
         out: &mut Output,
     ) {
+        let last = log.last().filter(|(entry, _)| entry.index == first);
+        let is_in_log = first >= log.first() && !(first == 1 && self.is_log_outdated);
+        let needs_snapshot = first <= view.mark.height && last.is_none() && !is_in_log;
+        let peer = self.peers.entry(from);
+        if needs_snapshot || peer.lagging.is_some() {
+            peer.lagging = Some(Lagging { first, asked_at: view.now });
+        }
+        if !needs_snapshot {
+            self.snapshots.cancel(from);
+        }
         if self.server.is_on_its_way(from, first, view) {
             return;
         }
         if first > view.mark.height {
             notify_lagging(from, 0, &mut self.peers, view, out);
-        } else if let Some(last) = log.last().filter(|(entry, _)| entry.index == first) {
+        } else if let Some(last) = last {
             self.server.sending(from, first, body_parts(&last.0.body).1.len(), view, out);
             server::send_last(from, last, gate, &mut self.peers, view, out);
-        } else if first < log.first() || first == 1 && self.is_log_outdated {
-            self.snapshots.request(from, log.checkpoint(), &mut self.peers, view, out);
+        } else if needs_snapshot {
+            self.snapshots.request((from, first), log.checkpoint(), &mut self.peers, view, out);
         } else {
             self.server.read_log(from, first, view, tickets, out);
         }
@@ -266,6 +279,17 @@ impl CatchUp {
         out: &mut Output,
     ) {
         self.server.on_fetched(ticket, entries, view, out);
+    }
+
+    /// Counts a decided height towards the log that is kept for lagging peers.
+    pub(super) fn on_decided(&mut self, decision: &Decision) {
+        let Decision { entry, proof, .. } = decision;
+        self.retention.on_decided(entry.head.len() + body_parts(&entry.body).1.len() + proof.len());
+    }
+
+    /// Returns how far the peers let this node trim its log, if it needs nothing below `wanted`.
+    pub(super) fn trim_below(&mut self, wanted: Index, view: &View) -> Index {
+        self.retention.trim_below(wanted, &mut self.peers, view)
     }
 
     /// Offers a new checkpoint to the peers that wait for a snapshot.
@@ -552,6 +576,37 @@ mod tests {
             let [told] = &node.out.sends[..] else { panic!("{:?}", node.out.sends) };
             let status = PeerMessage::decode(&node.chain, &told.message);
             assert!(matches!(status, Ok(PeerMessage::Status { height: 3, .. })), "{status:?}");
+        }
+    }
+
+    /// Under steady writes, the peer would otherwise need one snapshot after the other.
+    #[test]
+    fn log_is_kept_while_a_peer_catches_up_after_a_snapshot() {
+        let checkpoint = |node: &mut LaggingNode, index| {
+            let (mark, state) = (Bytes::new(), [1; 32]);
+            node.step(Input::Checkpointed { index, mark, state, trim_below: index + 1 });
+            node.engine.log.first()
+        };
+        type End = fn(&mut LaggingNode);
+        let ends: [(&str, End); 4] = [
+            ("has caught up", |node| node.receive_status(9, &[2])),
+            ("is down", |node| node.step(Input::Peer { node: NodeId::new(2), alive: false })),
+            ("asks no more", |node| node.now += Duration::from_secs(601)),
+            ("fills the disk", |node| node.engine.trim_log(9, &mut node.out)),
+        ];
+        for (what, end) in ends {
+            let mut node = LaggingNode::new();
+            node.receive_status(9, &[1]);
+            node.receive_heights(1, &decided(9));
+            node.receive(2, message::ask(&node.chain, 1));
+            assert_eq!(checkpoint(&mut node, 2), 3, "the peer has asked for no snapshot");
+            node.receive(2, message::ask(&node.chain, 1));
+            assert_eq!(checkpoint(&mut node, 5), 3);
+            node.now += Duration::from_secs(601);
+            node.receive(2, message::ask(&node.chain, 4));
+            assert_eq!(checkpoint(&mut node, 6), 4);
+            end(&mut node);
+            assert_eq!(checkpoint(&mut node, 8), 9, "the peer {what}");
         }
     }
 

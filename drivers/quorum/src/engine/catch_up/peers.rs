@@ -7,6 +7,7 @@ use quorate_driver_api::Now;
 use quorate_replicator::{NodeId, PeerStatus};
 use quorate_storage::Index;
 
+use super::retention::Lagging;
 use crate::engine::view::View;
 
 /// Maximum number of non-validators to track.
@@ -37,6 +38,7 @@ pub(super) struct Peer {
     /// The last wait that a notice of the peer has prolonged.
     pub(super) last_wait: Range<Now>,
     pub(super) is_receiving_snapshot: bool,
+    pub(super) lagging: Option<Lagging>,
 }
 
 impl Peer {
@@ -103,6 +105,10 @@ impl Peers {
 
     pub(super) fn get_mut(&mut self, node: NodeId) -> Option<&mut Peer> {
         self.all.get_mut(&node)
+    }
+
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+        self.all.values_mut()
     }
 
     /// Returns the state of a peer, and starts tracking the peer if necessary.

@@ -44,8 +44,8 @@ const IDLE_FACTOR: u32 = 10;
 /// In all methods, `checkpoint` is the mark of this node's latest stored checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
-    /// The peers that wait for a snapshot.
-    waiting: BTreeSet<NodeId>,
+    /// The peers that wait for a snapshot, each with the least index that it can install.
+    waiting: BTreeMap<NodeId, Index>,
     /// When the sealing in progress started.
     sealing_since: Option<Now>,
     /// The duration of the last sealing.
@@ -55,19 +55,26 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Starts serving a snapshot to a node that needs heights trimmed from the log.
+    /// Starts serving a snapshot to a node that asks for heights that the log lacks.
     pub(super) fn request(
         &mut self,
-        node: NodeId,
+        (node, first): (NodeId, Index),
         checkpoint: Option<&Mark>,
         peers: &mut Peers,
         view: &View,
         out: &mut Output,
     ) {
         if !peers.is_receiving_snapshot(node) {
-            self.waiting.insert(node);
+            // A node that has lost only its state keeps its log, and cannot go back in it.
+            let height = peers.get(node).and_then(|peer| peer.height);
+            self.waiting.insert(node, height.filter(|_| first == message::SNAPSHOT).unwrap_or(0));
             self.serve_waiting(checkpoint, peers, view, out);
         }
+    }
+
+    /// Stops preparing a snapshot for a node that has got one from another validator.
+    pub(super) fn cancel(&mut self, node: NodeId) {
+        self.waiting.remove(&node);
     }
 
     /// Sends snapshots to the waiting nodes, or first seals a checkpoint and collects attestations.
@@ -83,7 +90,7 @@ impl Snapshots {
         }
         self.seal(checkpoint, view, out);
         if !self.send(checkpoint, peers, view, out) {
-            let to = view.others().into_iter().filter(|node| !self.waiting.contains(node));
+            let to = view.others().into_iter().filter(|node| !self.waiting.contains_key(node));
             send::urgent(to.collect(), message::compare(&view.chain), out);
         }
     }
@@ -154,7 +161,8 @@ impl Snapshots {
         is_valid
     }
 
-    /// Sends the latest checkpoint to all waiting nodes. Returns false if it lacks attestations.
+    /// Sends the latest checkpoint to the waiting nodes that can install it. Returns false if it
+    /// lacks attestations.
     pub(super) fn send(
         &mut self,
         checkpoint: Option<&Mark>,
@@ -166,7 +174,7 @@ impl Snapshots {
         let sealed = self.sealed.as_ref().filter(|sealed| Some(sealed.index) == latest);
         let proof = sealed.and_then(|sealed| Some((sealed.index, sealed.proof(view.fault_model)?)));
         let Some((index, proof)) = proof else { return false };
-        for node in std::mem::take(&mut self.waiting) {
+        for (node, _) in self.waiting.extract_if(.., |_, least| *least <= index) {
             peers.entry(node).is_receiving_snapshot = true;
             out.snapshots.push((node, index, proof.clone()));
         }
@@ -378,6 +386,27 @@ mod tests {
         harness.step(Input::SnapshotSent { to: NodeId::new(4), arrived: false });
         harness.receive(4, message::ask(&harness.chain, 1));
         assert_eq!(harness.out.snapshots.len(), 1);
+    }
+
+    /// The receiver would discard it, but only after the whole transfer.
+    #[test]
+    fn node_without_a_state_gets_no_snapshot_from_before_the_end_of_its_log() {
+        for (height, snapshots) in [(0, 1), (1, 1), (2, 0)] {
+            let mut harness = Harness::new(FaultModel::Crash);
+            harness.receive(4, message::status(&harness.chain, height, false));
+            harness.receive(4, message::ask(&harness.chain, message::SNAPSHOT));
+            harness.step(Input::Sealed { index: 1, seal: Some(SEAL) });
+            assert_eq!(harness.out.snapshots.len(), snapshots, "{height}");
+        }
+    }
+
+    #[test]
+    fn node_that_has_got_a_snapshot_elsewhere_gets_no_further_one() {
+        let mut harness = Harness::new(FaultModel::Crash);
+        harness.receive(4, message::ask(&harness.chain, 1));
+        harness.receive(4, message::ask(&harness.chain, 2));
+        harness.step(Input::Sealed { index: 1, seal: Some(SEAL) });
+        assert!(harness.out.snapshots.is_empty());
     }
 
     /// Each signature costs the engine as much as a vote.
