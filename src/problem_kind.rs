@@ -313,9 +313,10 @@ impl ProblemKind {
                  program, or see `quorate skip --help`."
             }
             Self::StateDiffers => {
-                "Stop the node that is wrong, run `quorate repair` on its machine, and start it. \
-                 Correct the program if it is not deterministic. If a disk was rolled back, do not \
-                 repair: see \"A cluster that has lost writes\" in docs/damage.md."
+                "Stop the node that is wrong, run `quorate repair --group GROUP` on its machine, \
+                 and start it. Correct the program if it is not deterministic. If a disk was \
+                 rolled back, do not repair: see \"A cluster that has lost writes\" in \
+                 docs/damage.md."
             }
             Self::ValueNotStorable => {
                 "The value takes no commands, and the log grows until the disk is full. Start a \
@@ -340,7 +341,8 @@ impl ProblemKind {
                  validators and keys."
             }
             Self::FieldsDropped => {
-                "If the field was renamed, upgrade no further node, and keep the old name as \
+                "If a newer program has added the field, upgrade this node too. If the field was \
+                 renamed, upgrade no further node, and keep the old name as \
                  `#[serde(alias = \"…\")]`. Then run `quorate repair --group` on a member, or see \
                  docs/mistakes.md for the copy `kept-*` in the data directory. Otherwise delete \
                  that copy, and restart the node later."

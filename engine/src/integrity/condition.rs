@@ -32,8 +32,8 @@ use super::{FaultKind, Stopped};
 
 /// Why a replica [awaits a snapshot](Condition::AwaitingSnapshot).
 pub(crate) const STATE_LOST: &str = "the state was set aside or is behind the start of the log, \
-     and waits for a snapshot; start the other nodes; if too few of them have the state, restart \
-     those whose disks had a passing fault, or restore a backup";
+     and waits for a snapshot; if none arrives, start the other nodes; if too few of them have \
+     the state, restart those whose disks had a passing fault, or restore a backup";
 
 #[derive(Debug)]
 // A turn tests the variant many times, and a plain tag is the fastest to test.
