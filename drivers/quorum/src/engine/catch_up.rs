@@ -33,9 +33,10 @@ use quorate_replicator::NodeId;
 use quorate_storage::{Entry, Index, Seal};
 
 use self::announcer::{Announcer, notify_lagging, send_status};
+use self::peers::Lagging;
 pub(super) use self::peers::Peers;
 use self::requests::{Requests, Response};
-use self::retention::{Lagging, Retention};
+use self::retention::Retention;
 use self::server::Server;
 use self::snapshots::Snapshots;
 use super::decision::Decision;

@@ -7,7 +7,6 @@ use quorate_driver_api::Now;
 use quorate_replicator::{NodeId, PeerStatus};
 use quorate_storage::Index;
 
-use super::retention::Lagging;
 use crate::engine::view::View;
 
 /// Maximum number of non-validators to track.
@@ -39,6 +38,13 @@ pub(super) struct Peer {
     pub(super) last_wait: Range<Now>,
     pub(super) is_receiving_snapshot: bool,
     pub(super) lagging: Option<Lagging>,
+}
+
+/// The last request of a peer that has needed a snapshot, and has not caught up since.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lagging {
+    pub(super) first: Index,
+    pub(super) asked_at: Now,
 }
 
 impl Peer {

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_driver_api::Now;
 use quorate_storage::Index;
 
 use super::peers::{Peer, Peers};
@@ -19,13 +18,6 @@ const POSTPONED_BYTES_MAX: u64 = 1 << 30;
 
 /// A peer that asks for nothing this long no longer counts. It is silent while it installs.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
-
-/// The last request of a peer that has needed a snapshot, and has not caught up since.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Lagging {
-    pub(super) first: Index,
-    pub(super) asked_at: Now,
-}
 
 /// The trims that wait for lagging peers.
 #[derive(Debug, Default)]
@@ -69,6 +61,7 @@ mod tests {
     use quorate_replicator::NodeId;
 
     use super::*;
+    use crate::engine::catch_up::peers::Lagging;
     use crate::engine::testing::first_of_four;
 
     #[test]
