@@ -234,6 +234,15 @@ impl CatchUp {
     }
 }
 
+/// Where this node has a height that a peer asks for.
+enum Source<'a> {
+    Undecided,
+    /// The last height, with its certificate.
+    Memory(&'a (Entry, Bytes)),
+    Log,
+    Snapshot,
+}
+
 /// Serving of heights and snapshots.
 impl CatchUp {
     /// Handles a peer's request for the heights from `first` on.
@@ -246,9 +255,8 @@ impl CatchUp {
         tickets: &mut Tickets,
         out: &mut Output,
     ) {
-        let last = log.last().filter(|(entry, _)| entry.index == first);
-        let is_in_log = first >= log.first() && !(first == 1 && self.is_log_outdated);
-        let needs_snapshot = first <= view.mark.height && last.is_none() && !is_in_log;
+        let source = self.source(first, view, log);
+        let needs_snapshot = matches!(source, Source::Snapshot);
         let peer = self.peers.entry(from);
         if needs_snapshot || peer.lagging.is_some() {
             peer.lagging = Some(Lagging { first, asked_at: view.now });
@@ -259,15 +267,29 @@ impl CatchUp {
         if self.server.is_on_its_way(from, first, view) {
             return;
         }
-        if first > view.mark.height {
-            notify_lagging(from, 0, &mut self.peers, view, out);
-        } else if let Some(last) = last {
-            self.server.sending(from, first, body_parts(&last.0.body).1.len(), view, out);
-            server::send_last(from, last, gate, &mut self.peers, view, out);
-        } else if needs_snapshot {
-            self.snapshots.request((from, first), log.checkpoint(), &mut self.peers, view, out);
+        match source {
+            Source::Undecided => notify_lagging(from, 0, &mut self.peers, view, out),
+            Source::Memory(last) => {
+                self.server.sending(from, first, body_parts(&last.0.body).1.len(), view, out);
+                server::send_last(from, last, gate, &mut self.peers, view, out);
+            }
+            Source::Log => self.server.read_log(from, first, view, tickets, out),
+            Source::Snapshot => {
+                self.snapshots.request((from, first), log.checkpoint(), &mut self.peers, view, out);
+            }
+        }
+    }
+
+    /// Returns from where this node can serve `height`.
+    fn source<'a>(&self, height: u64, view: &View, log: &'a Log) -> Source<'a> {
+        if height > view.mark.height {
+            Source::Undecided
+        } else if let Some(last) = log.last().filter(|(entry, _)| entry.index == height) {
+            Source::Memory(last)
+        } else if height < log.first() || height == 1 && self.is_log_outdated {
+            Source::Snapshot
         } else {
-            self.server.read_log(from, first, view, tickets, out);
+            Source::Log
         }
     }
 
@@ -284,8 +306,7 @@ impl CatchUp {
 
     /// Counts a decided height towards the log that is kept for lagging peers.
     pub(super) fn on_decided(&mut self, decision: &Decision) {
-        let Decision { entry, proof, .. } = decision;
-        self.retention.on_decided(entry.head.len() + body_parts(&entry.body).1.len() + proof.len());
+        self.retention.on_decided(server::height_bytes(&decision.entry, &decision.proof));
     }
 
     /// Returns how far the peers let this node trim its log, if it needs nothing below `wanted`.

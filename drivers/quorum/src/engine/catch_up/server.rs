@@ -84,7 +84,7 @@ impl Server {
         let Some(to) = self.recipients.remove(&ticket) else { return };
         let (mut bytes, mut count) = (0, 0);
         for (entry, proof) in entries {
-            bytes += entry.head.len() + body_parts(&entry.body).1.len() + proof.len();
+            bytes += height_bytes(entry, proof);
             if proof.is_empty() || count > 0 && bytes > HEIGHTS_BYTES {
                 break;
             }
@@ -97,6 +97,11 @@ impl Server {
             send::large(vec![to], message::heights(&view.chain, heights), out);
         }
     }
+}
+
+/// Returns the size of a height in a response.
+pub(super) fn height_bytes(entry: &Entry, proof: &[u8]) -> usize {
+    entry.head.len() + body_parts(&entry.body).1.len() + proof.len()
 }
 
 pub(super) fn reply_to_probe(to: NodeId, first: u64, view: &View, out: &mut Output) {
