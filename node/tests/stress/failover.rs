@@ -1,6 +1,6 @@
 //! A leader failure loses no acknowledged write. The tests print the gap between two answers.
 //!
-//! Each test runs five failures, or 100 with `QUORATE_TEST_BUDGET=long`. For measurements, use a
+//! Each test runs 100 failures with `QUORATE_TEST_BUDGET=long`. For measurements, use that and a
 //! release build with `--nocapture` on an idle machine.
 
 use std::time::{Duration, Instant};
