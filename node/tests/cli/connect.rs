@@ -10,6 +10,7 @@ use std::process::Stdio;
 use serde_json::Value;
 
 use crate::common::process::{Cluster, Process};
+use crate::common::wait::side_by_side;
 use crate::common::{Ended, TestDir, frames_answered};
 
 #[track_caller]
@@ -161,7 +162,7 @@ fn lost_majority_is_explained_and_local_reads_still_work() {
         status.code == 4 && status.out.contains("2 of 3 voters are needed")
     });
 
-    for (arguments, advice, of_the_library) in [
+    let cases = [
         (&["kv", "get", "acme/cfg", "colour"][..], "--local", "check the node's status"),
         (&["kv", "list", "acme/cfg"], "--local", "check the node's status"),
         (&["kv", "put", "acme/cfg", "colour", "red"], "read the key", "resume"),
@@ -171,12 +172,13 @@ fn lost_majority_is_explained_and_local_reads_still_work() {
             "`quorate status`",
             "resume",
         ),
-    ] {
+    ];
+    side_by_side(cases, |(arguments, advice, of_the_library)| {
         let ended = cluster.run(arguments);
         refused(&ended, 4, "2 of 3 voters are needed");
         refused(&ended, 4, advice);
         assert!(!ended.err.contains(of_the_library), "{arguments:?}: {}", ended.err);
-    }
+    });
     assert_eq!(cluster.ok(&["kv", "get", "acme/cfg", "colour", "--local"]).out, "green");
     assert_eq!(cluster.ok(&["kv", "list", "acme/cfg", "--local"]).out, "colour\t1\tgreen\n");
 }

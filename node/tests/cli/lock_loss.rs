@@ -10,7 +10,7 @@ use std::process::{Child, Command};
 use rustix::process::Signal;
 
 use crate::common::process::{Cluster, Process, through};
-use crate::common::wait::wait_until;
+use crate::common::wait::{side_by_side, wait_until};
 
 /// Ignores SIGTERM, stores its process id, and runs until the test removes its directory.
 const STUBBORN: &str = "trap '' TERM; echo $$ >pid; while [ -d cluster ]; do sleep 0.1; done";
@@ -101,12 +101,12 @@ fn lost_lock_ends_grandchildren_on_a_terminal() {
 
 #[test]
 fn signal_ends_grandchildren_on_a_terminal_but_no_other_process() {
-    let cluster = Cluster::new(1, "local").with_patient_client();
-    let _nodes = cluster.serve_all();
     let runs = |file: &str| {
         format!("sh -c 'echo $$ >{file}; while [ -d cluster ]; do sleep 0.1; done' 2>/dev/null")
     };
-    for script in GRANDCHILDREN {
+    side_by_side(GRANDCHILDREN, |script| {
+        let cluster = Cluster::new(1, "local").with_patient_client();
+        let _nodes = cluster.serve_all();
         // `quorate` inherits a child from its shell, and the command starts a daemon.
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("{} & exec \"$0\" \"$@\"", runs("sibling"))]);
@@ -117,7 +117,7 @@ fn signal_ends_grandchildren_on_a_terminal_but_no_other_process() {
         // A surviving grandchild would keep standard error open.
         assert_eq!(holder.end().0, 1, "{script}");
         assert!(is_running(ids[1]) && is_running(ids[2]), "{script}");
-    }
+    });
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn adopted_processes_do_not_remain_as_zombies() {
 
 #[test]
 fn processes_that_leave_the_process_group_end_with_the_lock() {
-    for is_killed in [false, true] {
+    side_by_side([false, true], |is_killed| {
         let cluster = Cluster::new(1, "local").with_patient_client();
         let _nodes = cluster.serve_all();
         let script = "trap 'echo started >&2' USR1; \
@@ -159,5 +159,5 @@ fn processes_that_leave_the_process_group_end_with_the_lock() {
         holder.wait_for("started");
         holder.signal(if is_killed { Signal::KILL } else { Signal::TERM });
         wait_until(|| !is_running(id));
-    }
+    });
 }

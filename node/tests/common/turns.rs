@@ -1,7 +1,8 @@
 //! Limits how many tests run a cluster at once.
 //!
 //! Six unoptimised clusters on two busy cores miss timeouts that no test can raise, such as the
-//! five seconds in which a client must open a connection.
+//! five seconds in which a client must open a connection. But a cluster waits for about two thirds
+//! of its test, so one for each core would leave the machine idle.
 
 #[path = "../../../host/tests/support/turn.rs"]
 mod turn;
@@ -12,6 +13,6 @@ use std::thread::available_parallelism;
 pub(crate) fn take_turn() {
     // The stress tests are optimised, and the load is part of what they test.
     if env!("CARGO_CRATE_NAME") != "stress" {
-        turn::take(available_parallelism().map_or(1, usize::from));
+        turn::take(available_parallelism().map_or(1, usize::from) * 3 / 2);
     }
 }

@@ -54,3 +54,12 @@ pub(crate) fn wait_for_outcome(
         ended => Err(format!("unexpected outcome: {ended:?}")),
     })
 }
+
+/// Checks all cases at once, so that their waits for a timeout of the program overlap.
+pub(crate) fn side_by_side<T: Send>(cases: impl IntoIterator<Item = T>, check: impl Fn(T) + Sync) {
+    std::thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(|| check(case));
+        }
+    });
+}
