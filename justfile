@@ -14,6 +14,10 @@ check commit="":
 verify:
     .ci/run
 
+# Run parts of the long checks, or all of them.
+long *parts:
+    .ci/long {{parts}}
+
 # Format the code and apply the fixes of clippy.
 fix:
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged

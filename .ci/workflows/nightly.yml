@@ -21,8 +21,7 @@ jobs:
       - run: rustup default 1.95 && rustup component add clippy rustfmt
       - run: rustup target add aarch64-apple-darwin
       - run: sudo apt-get update && sudo apt-get install -y strace valgrind prometheus
-      - run: .ci/run
+      - run: .ci/long
         env:
-          QUORATE_TEST_BUDGET: long
           # Each night simulates other seeds.
           QUORATE_SIM_FROM: ${{ github.run_number }}00000

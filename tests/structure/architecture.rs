@@ -256,12 +256,29 @@ fn library_that_turns_its_tests_off_has_none() {
     }
 }
 
+const CI_SCRIPTS: [&str; 2] = [include_str!("../../.ci/run"), include_str!("../../.ci/long")];
+
 #[test]
 fn ci_runs_every_test_binary_that_cargo_test_leaves_out() {
     let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
     let targets = metadata.packages.iter().flat_map(|package| &package.targets);
-    let slow: BTreeSet<_> =
-        targets.filter(|it| it.is_test() && !it.test).map(|it| &*it.name).collect();
-    let line = format!("slow=({})", Vec::from_iter(slow).join(" "));
-    assert!(include_str!("../../.ci/run").contains(&line), ".ci/run needs the line {line}");
+    let words: Vec<_> = CI_SCRIPTS.iter().flat_map(|it| it.split([' ', ';', '\n'])).collect();
+    for slow in targets.filter(|it| it.is_test() && !it.test) {
+        let is_named = words.windows(2).any(|pair| pair == ["--test", &slow.name]);
+        assert!(is_named, ".ci/run or .ci/long must run `--test {}`", slow.name);
+    }
+}
+
+#[test]
+fn manual_describes_every_part_of_ci() {
+    let lines = CI_SCRIPTS.iter().flat_map(|script| script.lines());
+    let mut parts: Vec<_> =
+        lines.filter_map(|line| Some(line.strip_prefix("part_")?.split_once("()")?.0)).collect();
+    let (_, page) = include_str!("../../docs/testing.md").split_once("\n### CI\n").unwrap();
+    let rows = page.lines().take_while(|line| !line.starts_with("## "));
+    let mut rows: Vec<_> =
+        rows.filter_map(|row| Some(row.strip_prefix("| `")?.split_once('`')?.0)).collect();
+    parts.sort_unstable();
+    rows.sort_unstable();
+    assert_eq!(parts, rows);
 }

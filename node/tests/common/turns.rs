@@ -11,7 +11,7 @@ use std::thread::available_parallelism;
 
 /// Waits until this test may run a cluster. Its turn lasts until its thread ends.
 pub(crate) fn take_turn() {
-    // The stress tests are optimised, and the load is part of what they test.
+    // The load is part of what the stress tests test.
     if env!("CARGO_CRATE_NAME") != "stress" {
         turn::take(available_parallelism().map_or(1, usize::from) * 3 / 2);
     }
