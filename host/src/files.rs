@@ -248,6 +248,11 @@ impl LogSide {
         }
     }
 
+    /// See [`LogThread::lacks_descriptors`].
+    pub(crate) fn lacks_descriptors(&self) -> bool {
+        matches!(self, Self::Thread(thread) if thread.lacks_descriptors())
+    }
+
     /// See [`LogThread::take_low_space`].
     pub(crate) fn take_low_space(&self) -> bool {
         match self {

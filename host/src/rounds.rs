@@ -270,9 +270,13 @@ impl Rounds {
     /// Reports changes of disk space to the cores, reclaims log if needed, and retries the backlog.
     fn check_disk_space(&mut self) {
         let full = self.backlog.is_disk_full() || self.files.log.is_full();
+        let lacks_descriptors = full && self.files.log.lacks_descriptors();
+        if full || self.full {
+            let mut status_cache = self.shared.status_cache();
+            (status_cache.full, status_cache.lacks_descriptors) = (full, lacks_descriptors);
+        }
         if full != self.full {
             self.full = full;
-            self.shared.status_cache().full = full;
             self.schedule.wake_all();
             for slot in &mut self.groups {
                 slot.core.storage_full(full, &mut slot.effects);
@@ -286,7 +290,7 @@ impl Rounds {
             self.groups.iter_mut().for_each(|slot| slot.core.set_space_tight(is_tight));
         }
         if let Some(reclaimer) = &mut self.reclaimer
-            && reclaimer.attempt(self.files.log.take_low_space(), full)
+            && reclaimer.attempt(self.files.log.take_low_space(), full && !lacks_descriptors)
         {
             self.schedule.wake_all();
             for slot in &mut self.groups {

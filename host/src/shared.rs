@@ -52,6 +52,8 @@ pub(crate) struct StatusCache {
     pub(crate) fault: Option<String>,
     pub(crate) closing: bool,
     pub(crate) full: bool,
+    /// Whether the log is full only because it cannot open a file.
+    pub(crate) lacks_descriptors: bool,
     /// The groups that have a damaged checkpoint, and so cannot send a snapshot.
     pub(crate) damaged: BTreeSet<usize>,
     pub(crate) stall: Option<StallDetector>,
@@ -80,6 +82,7 @@ impl Shared {
             fault: None,
             closing: false,
             full: false,
+            lacks_descriptors: false,
             damaged: BTreeSet::new(),
             stall: None,
             runtime_probe: None,
@@ -187,6 +190,11 @@ impl StatusCache {
                 stall.timeout()
             );
             return Health::Waiting { reason };
+        }
+        if self.lacks_descriptors {
+            let reason = "the log cannot begin its next file, because too many files are open; \
+                          close some, or raise the limit on open files";
+            return Health::Waiting { reason: reason.into() };
         }
         if self.full {
             return Health::StorageFull;

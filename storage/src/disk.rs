@@ -254,7 +254,12 @@ pub(crate) fn is_exhausted(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
     );
-    is_full || matches!(error.raw_os_error(), Some(TOO_MANY_FILES | TOO_MANY_FILES_IN_SYSTEM))
+    is_full || lacks_descriptors(error)
+}
+
+/// Whether an error reports that the process or the system can open no further file.
+pub(crate) fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(TOO_MANY_FILES | TOO_MANY_FILES_IN_SYSTEM))
 }
 
 /// `EMFILE`: the process has too many open files. `std` has no error kind for it, but the number is

@@ -86,6 +86,8 @@ pub enum Health {
     Ok,
     /// The disk has no space for another segment. The reserve is for votes, states and trims, so
     /// proposals must be refused. The log recovers when [`Log::maintain`] finds space.
+    ///
+    /// A log that cannot open a file is full, too, once it has used up its spares.
     Full,
     /// An operation failed, and the log no longer writes.
     Faulted {

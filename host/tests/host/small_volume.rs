@@ -12,7 +12,7 @@ use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Frame, Health, NodeId,
     Outcomes, ProposeError, Remedy, Replicator, RestoreError, SessionId, StateMachine,
 };
-use quorate_storage::{Disk as _, OpenMode};
+use quorate_storage::{Disk as _, LOG_DIR, OpenMode};
 
 use crate::cluster::{Maker, Nodes};
 use crate::counter::{Counter, frame, shard};
@@ -44,16 +44,16 @@ async fn open<D: EngineDriver + Clone>(cluster: Nodes<D>) -> Nodes<D>
 where
     Hosted<D>: Driver<Config = D::Config>,
 {
-    open_on(cluster, VOLUME_BYTES).await
+    open_on(cluster, Volume::new(VOLUME_BYTES)).await
 }
 
-async fn open_on<D: EngineDriver + Clone>(mut cluster: Nodes<D>, volume_bytes: u64) -> Nodes<D>
+async fn open_on<D: EngineDriver + Clone>(mut cluster: Nodes<D>, volume: Arc<Volume>) -> Nodes<D>
 where
     Hosted<D>: Driver<Config = D::Config>,
 {
     cluster.config.log.segment_bytes = SEGMENT_BYTES;
     cluster.config.log.block_bytes_max = 1 << 20;
-    cluster.set_disk(N1, Volume::new(volume_bytes));
+    cluster.set_disk(N1, volume);
     let cluster = cluster.open().await;
     let opened = cluster.node(N1).propose(Frame::open_session(SESSION, shard()), LONG).await;
     assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
@@ -143,7 +143,7 @@ async fn log_of_a_large_state_grows_only_while_its_checkpoint_would_fit() {
         cluster.config.checkpoint.log_bytes = 1 << 20;
         cluster.config.checkpoint.interval = Duration::from_secs(1 << 30);
         cluster.config.checkpoint_log_bytes_max = 512 << 20;
-        let cluster = open_on(cluster, volume_bytes).await;
+        let cluster = open_on(cluster, Volume::new(volume_bytes)).await;
         let node = cluster.node(N1);
         for serial in 1..=3 * SEGMENT_BYTES / FRAME_BYTES {
             assert!(try_write(&*node, serial).await);
@@ -188,6 +188,30 @@ async fn full_volume_recovers_once_trimming_is_allowed() {
     let node = cluster.start(N1).await.unwrap();
     until("a trim", LONG, || node.status(), |it| it.groups[0].log_first > 1).await;
     write(&*node, serial).await;
+    cluster.close().await;
+}
+
+#[tokio::test]
+async fn node_without_descriptors_uses_its_spares_and_trims_nothing() {
+    let volume = Volume::new(1 << 30);
+    let cluster = open_on(local(), Arc::clone(&volume)).await;
+    let node = cluster.node(N1);
+    let files = || volume.list(LOG_DIR).unwrap();
+    let has_spares = |it: &Vec<String>| it.len() == 3 && !it.iter().any(|it| it.ends_with(".tmp"));
+    until("two spares", LONG, files, has_spares).await;
+    volume.disk.set_out_of_files(true);
+    let mut serial = 1;
+    while try_write(&*node, serial).await {
+        serial += 1;
+    }
+    assert!(serial * FRAME_BYTES > 3 * SEGMENT_BYTES / 2, "frame {serial} is refused");
+    let health = node.health();
+    assert!(matches!(&health, Health::Waiting { reason } if reason.contains("open")), "{health}");
+
+    volume.disk.set_out_of_files(false);
+    write(&*node, serial).await;
+    let group = &node.status().groups[0];
+    assert_eq!((group.checkpoint, group.log_first), (0, 1));
     cluster.close().await;
 }
 

@@ -12,7 +12,7 @@ type Stalled = Arc<(Mutex<bool>, Condvar)>;
 
 #[derive(Debug)]
 pub(crate) struct Volume {
-    disk: SimDisk,
+    pub(crate) disk: SimDisk,
     capacity: u64,
     stalled: Stalled,
 }

@@ -3,6 +3,7 @@
 //! A new segment is filled with zeros and synced, so that commits change no file system metadata.
 //! Filling runs in slices alongside commits, and is the only step that fails on a full disk. The
 //! remaining spares then form a reserve for votes and trims, while proposals are refused.
+//! A lack of file descriptors usually passes soon, so the log uses its spares up before it refuses.
 //!
 //! A checkpoint frees many segments at once, and a busy log soon needs as many again. Freed
 //! segments thus stay as *surplus* spares while the disk has ample space and the log uses them.
@@ -13,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::paths::{LOG_DIR, spare_name, temporary_name};
 use super::shared::Shared;
 use super::{LogConfig, LogError};
-use crate::disk::{is_exhausted, open_if_exists, remove_if_exists};
+use crate::disk::{is_exhausted, lacks_descriptors, open_if_exists, remove_if_exists};
 use crate::{Disk, DiskFile, OpenMode};
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
@@ -50,18 +51,34 @@ pub(super) struct Spares {
 struct List {
     /// Synced files, either zero-filled or recycled.
     ready: Vec<Spare>,
-    /// Set when the disk has no space for another spare. Cleared only when all wanted spares are
-    /// ready, because a partial one is useless.
-    full: bool,
+    /// Set when another spare cannot be made. Cleared only when all wanted spares are ready,
+    /// because a partial one is useless.
+    shortage: Option<Shortage>,
     next: u64,
     /// The fewest spares that were ready since the last call of `remove_unused`.
     fewest: usize,
 }
 
+/// Why the log cannot make another spare. If both apply, the greater one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Shortage {
+    Descriptors,
+    Space,
+}
+
 impl List {
     fn add(&mut self, spare: Spare, wanted: usize) {
         self.ready.push(spare);
-        self.full &= self.ready.len() < wanted;
+        self.shortage.take_if(|_| self.ready.len() >= wanted);
+    }
+
+    /// Whether the remaining room is only for votes and trims.
+    const fn is_full(&self) -> bool {
+        match self.shortage {
+            Some(Shortage::Space) => true,
+            Some(Shortage::Descriptors) => self.ready.is_empty(),
+            None => false,
+        }
     }
 }
 
@@ -89,7 +106,7 @@ impl Spares {
             fill_bytes: config.fill_bytes,
             wanted: config.spares,
             preparing: Arc::default(),
-            list: Arc::new(Mutex::new(List { ready, full: false, next, fewest: 0 })),
+            list: Arc::new(Mutex::new(List { ready, shortage: None, next, fewest: 0 })),
         }
     }
 
@@ -97,10 +114,14 @@ impl Spares {
         self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many are ready, and whether the disk had no room for another.
+    /// How many are ready, and whether the log is full.
     pub(super) fn ready(&self) -> (usize, bool) {
         let list = self.list();
-        (list.ready.len(), list.full)
+        (list.ready.len(), list.is_full())
+    }
+
+    pub(super) fn shortage(&self) -> Option<Shortage> {
+        self.list().shortage
     }
 
     /// Whether fewer are ready than there should be.
@@ -124,7 +145,7 @@ impl Spares {
     /// would find that out too, but only after a while.
     pub(super) fn check_space(&self) {
         if self.lacks_room(0) {
-            self.list().full = true;
+            self.list().shortage = Some(Shortage::Space);
         }
     }
 
@@ -152,7 +173,7 @@ impl Spares {
                 }
                 // Leave retries to the filler, which backs off. Filling the disk on every call
                 // would starve the operations that can free space.
-                if list.full {
+                if list.is_full() {
                     return Err(LogError::Full);
                 }
             }
@@ -174,7 +195,7 @@ impl Spares {
         Ok(self.fill(self.fill_bytes, self.wanted)? && self.wants_more())
     }
 
-    /// Fills up to `bytes` unless `wanted` spares are ready. Returns `false` if the disk is full.
+    /// Fills up to `bytes` unless `wanted` spares are ready. Returns `false` at a [`Shortage`].
     fn fill(&self, bytes: usize, wanted: usize) -> Result<bool, LogError> {
         let mut preparing = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
         // Another thread may just have made one.
@@ -184,8 +205,11 @@ impl Spares {
         match self.try_fill(&mut preparing, bytes) {
             Ok(()) => Ok(true),
             Err((_, error)) if is_exhausted(&error) => {
+                let shortage =
+                    if lacks_descriptors(&error) { Shortage::Descriptors } else { Shortage::Space };
                 let mut list = self.list();
-                list.full = list.ready.len() < self.wanted;
+                list.shortage =
+                    list.shortage.max(Some(shortage)).filter(|_| list.ready.len() < self.wanted);
                 drop(list);
                 // Remove the unfinished file, so that other users of the disk can make progress.
                 self.remove_unfinished(&mut preparing)?;
@@ -358,6 +382,31 @@ mod tests {
         assert_eq!(files(), 4);
         log.spares.recycle(taken).unwrap();
         assert_eq!(files(), 3);
+    }
+
+    #[test]
+    fn spares_are_a_reserve_only_if_the_disk_lacks_space() {
+        for [lacks_descriptors, lacks_space] in [[true, false], [false, true], [true, true]] {
+            let disk = SimDisk::new(1);
+            let mut log = open(&disk);
+            while log.maintain().unwrap() {}
+            disk.set_capacity(lacks_space.then(|| disk.used()));
+            let _first = log.spares.take().unwrap();
+            if lacks_space {
+                assert!(!log.spares.prepare().unwrap());
+            }
+            disk.set_out_of_files(lacks_descriptors);
+            assert!(!log.spares.prepare().unwrap());
+            assert_eq!(log.spares.ready(), (1, lacks_space));
+            let _last = log.spares.take().unwrap();
+            assert_eq!(log.spares.ready(), (0, true));
+            assert_eq!(log.spares.shortage() == Some(Shortage::Space), lacks_space);
+
+            disk.set_capacity(None);
+            disk.set_out_of_files(false);
+            while log.maintain().unwrap() {}
+            assert_eq!((log.spares.ready(), log.spares.shortage()), ((2, false), None));
+        }
     }
 
     #[test]

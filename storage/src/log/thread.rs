@@ -16,6 +16,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use super::spares::Shortage;
 use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, Shared, Spares, StallDetector};
 use crate::{Group, Record, Seq};
 
@@ -44,6 +45,7 @@ pub type OnFlush = Box<dyn Fn(Duration, usize) + Send>;
 pub struct LogThread {
     shared: Arc<Queue>,
     reader: LogReader,
+    spares: Spares,
     flush_latency: Option<Duration>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -129,10 +131,10 @@ impl LogThread {
         });
         let (reader, flush_latency) = (log.reader(), log.flush_latency());
         let (spares, log_state) = (log.spares.clone(), Arc::clone(&log.shared));
-        let queue = Arc::clone(&shared);
+        let (queue, to_fill) = (Arc::clone(&shared), spares.clone());
         let filler = std::thread::Builder::new()
             .name("quorate-log-fill".to_owned())
-            .spawn(move || fill(&queue, &spares, &log_state))?;
+            .spawn(move || fill(&queue, &to_fill, &log_state))?;
         let queue = Arc::clone(&shared);
         let writer = std::thread::Builder::new()
             .name("quorate-log".to_owned())
@@ -145,7 +147,7 @@ impl LogThread {
                 return Err(error);
             }
         };
-        Ok(Self { shared, reader, flush_latency, threads: vec![writer, filler] })
+        Ok(Self { shared, reader, spares, flush_latency, threads: vec![writer, filler] })
     }
 
     /// Returns a reader of the durable entries.
@@ -161,6 +163,11 @@ impl LogThread {
     /// Returns the health of the log.
     pub fn health(&self) -> Health {
         self.shared.state().health.clone()
+    }
+
+    /// Whether the log waits for a file descriptor, and not for space, to prepare a segment.
+    pub fn lacks_descriptors(&self) -> bool {
+        self.spares.shortage() == Some(Shortage::Descriptors)
     }
 
     /// Whether the log has started a segment on a nearly full disk since the last call.
@@ -411,10 +418,13 @@ fn fill(queue: &Queue, spares: &Spares, log: &Shared) {
                 std::thread::yield_now();
                 state = queue.state();
             }
-            Ok(false) if spares.ready().1 => {
-                // Wake the writer: it may hold a trim that frees space, and reports the recovery.
-                state.health = Health::Full;
-                queue.work.notify_one();
+            Ok(false) if spares.shortage().is_some() => {
+                if spares.ready().1 {
+                    // Wake the writer: it may hold a trim that frees space, and reports the
+                    // recovery.
+                    state.health = Health::Full;
+                    queue.work.notify_one();
+                }
                 let waited = queue.fill.wait_timeout(state, retry);
                 state = waited.unwrap_or_else(PoisonError::into_inner).0;
                 retry = (2 * retry).min(FULL_RETRY_MAX);
