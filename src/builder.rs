@@ -269,6 +269,10 @@ impl NodeBuilder {
             None => preflight::check_names(&config, &drivers.registry(&config), &transports)?,
         }
 
+        #[cfg(feature = "quic")]
+        if transport.is_none() {
+            crate::open_files::tcp::lower_limits(&mut config)?;
+        }
         // A damaged node opens and closes a transport to wait for its peers. A transport that the
         // program has passed in could not be opened again.
         #[cfg(feature = "hosted")]

@@ -148,7 +148,7 @@ impl Config {
         Ok(())
     }
 
-    fn set_table(
+    pub(crate) fn set_table(
         &mut self,
         section: &str,
         name: &str,

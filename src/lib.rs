@@ -140,6 +140,7 @@ mod measurement;
 mod network;
 mod node;
 mod note_file;
+mod open_files;
 #[cfg(feature = "hosted")]
 mod other_outcomes;
 mod preflight;

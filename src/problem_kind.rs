@@ -89,6 +89,8 @@ pub enum ProblemKind {
     CommandsReapplied,
     /// The node cannot give back the unused space in a checkpoint.
     ShrinkFailing,
+    /// The process cannot open a further file or connection.
+    OpenFilesExhausted,
 }
 
 impl ProblemKind {
@@ -135,6 +137,7 @@ impl ProblemKind {
         Self::FieldsDropped,
         Self::CommandsReapplied,
         Self::ShrinkFailing,
+        Self::OpenFilesExhausted,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -181,6 +184,7 @@ impl ProblemKind {
             Self::FieldsDropped => "fields_dropped",
             Self::CommandsReapplied => "commands_reapplied",
             Self::ShrinkFailing => "shrink_failing",
+            Self::OpenFilesExhausted => "open_files_exhausted",
         }
     }
 
@@ -291,6 +295,10 @@ impl ProblemKind {
             }
             Self::ShrinkFailing => {
                 "Check the disk, or enlarge the volume. The next checkpoint tries again."
+            }
+            Self::OpenFilesExhausted => {
+                "Raise the limit with `prlimit --nofile`, or find what keeps the files open. The \
+                 node tries again, and refuses writes once its log needs a new file."
             }
             Self::ColdStoreFailing => {
                 "The node needs more memory meanwhile. Check the disk, or enlarge the volume."

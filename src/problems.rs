@@ -116,6 +116,7 @@ impl Problems {
             }),
             sessions(status),
             disk(&metrics),
+            open_files(),
             metrics
                 .shrink_failures
                 .values()
@@ -241,6 +242,11 @@ fn disk(metrics: &Metrics) -> Found {
     }
     let free = metrics.disk_free_bytes.filter(|free| *free < DISK_FREE_BYTES_MIN)?;
     Some((ProblemKind::DiskSpaceLow, format!("only {} MiB are free on the disk", free >> 20)))
+}
+
+fn open_files() -> Found {
+    let message = "the process cannot open a further file or connection";
+    crate::open_files::are_exhausted().then(|| (ProblemKind::OpenFilesExhausted, message.into()))
 }
 
 fn damage(Metrics { damage, .. }: &Metrics) -> Found {

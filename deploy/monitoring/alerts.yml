@@ -111,6 +111,13 @@ groups:
           summary: "The program of {{ $labels.job }} has replayed the commands of another build."
           description: "A changed rule has changed their results. The status names a copy."
 
+      - alert: QuorateOpenFilesExhausted
+        expr: quorate_problem{kind="open_files_exhausted"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot open a further file or connection."
+          description: "Raise its limit on open files, or find what keeps them open."
+
       - alert: QuorateShrinkFailing
         expr: quorate_problem{kind="shrink_failing"} == 1
         labels: { severity: warning }

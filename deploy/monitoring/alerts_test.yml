@@ -255,6 +255,8 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="commands_reapplied"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="open_files_exhausted"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="shrink_failing"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="validator_equivocated"}'
@@ -281,6 +283,7 @@ tests:
           - { labels: '{alertname="QuorateEncodingUnstable"}', value: 1 }
           - { labels: '{alertname="QuorateFieldsDropped"}', value: 1 }
           - { labels: '{alertname="QuorateCommandsReapplied"}', value: 1 }
+          - { labels: '{alertname="QuorateOpenFilesExhausted"}', value: 1 }
           - { labels: '{alertname="QuorateShrinkFailing"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorEquivocated"}', value: 1 }
           - { labels: '{alertname="QuorateRoundsTooSlow"}', value: 1 }

@@ -123,11 +123,13 @@ pub(crate) async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>, front
     let mut connections = JoinSet::new();
     let mut closing = pin!(acceptor.closing());
     loop {
+        // An evicted connection keeps its descriptor until its task has ended.
+        let has_room = connections.len() <= acceptor.slots.total_max;
         tokio::select! {
             biased;
             () = &mut closing => break,
             Some(_) = connections.join_next() => {}
-            accepted = listener.accept() => match accepted {
+            accepted = listener.accept(), if has_room => match accepted {
                 Ok((stream, _)) => {
                     let slot = Arc::new(acceptor.slots.admit());
                     connections.spawn(run(stream, slot, Arc::clone(&acceptor), Arc::clone(&front)));

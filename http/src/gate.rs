@@ -149,7 +149,8 @@ impl Gate {
         let is_read = path::is_read(method, path);
         let activity = if is_read { Activity::Reading } else { Activity::Writing };
         if !slot.begin(principal.name(), claim(state.as_ref(), path), activity) {
-            let message = "too many connections; close one, or raise http.connections_max";
+            let message = "too many connections; close one, or raise http.connections_max, and if \
+                           necessary the node's limit on open files";
             return Err(ApiError::new(Code::Overloaded, message));
         }
         let account = state.as_ref().map(|state| Arc::clone(state.authorizer().account()));

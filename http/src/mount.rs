@@ -72,7 +72,8 @@ impl Mount {
         config.check()?;
         let (hosts, credentials) = (AllowedHosts::of(config)?, Credentials::load_tokens(config)?);
         let (closing, is_closing) = watch::channel(false);
-        let slots = Slots::new("HTTP", config.http.connections_max as usize);
+        // The connections belong to the application, so a slot holds no descriptor.
+        let slots = Slots::new("HTTP", config.http.connections_max as usize, usize::MAX);
         let state = ServerState::new(Served::new(node), config.http.clone(), slots, is_closing);
         let (credentials, mut reloads) = (Arc::new(credentials), JoinSet::new());
         reloads.spawn(

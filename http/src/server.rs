@@ -34,6 +34,7 @@ pub struct Listener {
     socket: TcpSocket,
     address: SocketAddr,
     config: HttpConfig,
+    open_files: usize,
     hosts: AllowedHosts,
     credentials: Credentials,
 }
@@ -91,9 +92,9 @@ impl Listener {
         let failed = |error| ServerError::Bind { address, error };
         let socket = bind(address).map_err(failed)?;
         let address = socket.local_addr().map_err(failed)?;
-        let mut config = config.http.clone();
+        let (open_files, mut config) = (config.open_files_per_port(), config.http.clone());
         config.listen = address.to_string();
-        Ok(Self { socket, address, config, hosts, credentials })
+        Ok(Self { socket, address, config, open_files, hosts, credentials })
     }
 
     /// Starts the server's threads, and answers requests with `node`.
@@ -130,7 +131,7 @@ impl Listener {
         Guard { life, revocations, identities }: Guard,
         front: impl FnOnce(&Acceptor, AllowedHosts) -> Front,
     ) -> Result<Server, ServerError> {
-        let Self { socket, address, config, hosts, credentials } = self;
+        let Self { socket, address, config, open_files, hosts, credentials } = self;
         let threads = Threads::start(config.threads).map_err(ServerError::Runtime)?;
         // The socket and all tasks belong to the server's threads.
         let _context = threads.handle().enter();
@@ -143,7 +144,7 @@ impl Listener {
         tokio::spawn(Arc::clone(&credentials).follow_files(node.map(Arc::downgrade)));
         let acceptor = Arc::new(Acceptor {
             credentials: Arc::clone(&credentials),
-            slots: Slots::new(name, config.connections_max as usize),
+            slots: Slots::new(name, config.connections_max as usize, open_files),
             client_timeout: config.client_timeout,
             refused: RefusedCertificates::of(name, node),
             is_closing,

@@ -4,6 +4,8 @@
 //!    strangers thus lock no client out, and busy clients fail no health check.
 //! 2. A principal may use every free slot. When none is free, the principal with the most
 //!    connections loses one to a principal with fewer, as clients of the transport do.
+//! 3. If the limit on open files is too low for both pools, the anonymous one gets what the other
+//!    leaves, which is at least an eighth.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +22,8 @@ pub(crate) struct Slots {
     /// What the log calls the connections.
     name: &'static str,
     max: usize,
+    /// The most connections of both kinds together.
+    pub(crate) total_max: usize,
     table: Mutex<Table>,
 }
 
@@ -75,14 +79,23 @@ struct Held {
 }
 
 impl Slots {
-    pub(crate) fn new(name: &'static str, max: usize) -> Arc<Self> {
-        Arc::new(Self { name, max, table: Mutex::default() })
+    pub(crate) fn new(name: &'static str, wanted: usize, total_max: usize) -> Arc<Self> {
+        // Each pool needs a slot.
+        let total_max = total_max.max(2);
+        let max = wanted.min(total_max - total_max.div_ceil(8));
+        if max < wanted {
+            tracing::warn!(
+                "the limit on open files lowers http.connections_max to {max} for {name}; raise it \
+                 with `ulimit -n` or `LimitNOFILE`"
+            );
+        }
+        Arc::new(Self { name, max, total_max, table: Mutex::default() })
     }
 
     /// Returns a slot for a new connection.
     pub(crate) fn admit(self: &Arc<Self>) -> Slot {
         let mut table = self.table();
-        if table.anonymous.len() >= self.max
+        if table.anonymous.len() >= self.max.min(self.total_max - table.authenticated.len())
             && let Some((_, oldest)) = table.anonymous.pop_first()
         {
             oldest.notify_one();
@@ -129,8 +142,8 @@ impl Table {
             self.warned_at = Some(Instant::now());
             let all = self.authenticated.len();
             tracing::warn!(
-                "all {all} {name} connections are in use, {share} of them by {largest}; raise \
-                 http.connections_max if that is intended"
+                "all {all} {name} connections are in use, {share} of them by {largest}; if that is \
+                 intended, raise http.connections_max, and if necessary the limit on open files"
             );
         }
         if share < self.shares.get(newcomer).unwrap_or(&0) + 2 {

@@ -34,6 +34,8 @@ mod lock_signals;
 mod manual;
 mod mistakes;
 mod namespace;
+#[cfg(all(feature = "http", target_os = "linux"))]
+mod open_files;
 mod output_files;
 #[cfg(feature = "http")]
 mod plug_ins;
