@@ -293,8 +293,11 @@ impl Rounds {
             && reclaimer.attempt(self.files.log.take_low_space(), full && !lacks_descriptors)
         {
             self.schedule.wake_all();
-            for slot in &mut self.groups {
-                slot.core.reclaim_log();
+            let needs_log = self.shared.status_cache().needs_log.clone();
+            for (group, slot) in self.groups.iter_mut().enumerate() {
+                if !needs_log.contains(&group) {
+                    slot.core.reclaim_log();
+                }
             }
         }
         if let Err(cause) = self.write() {

@@ -56,6 +56,8 @@ pub(crate) struct StatusCache {
     pub(crate) lacks_descriptors: bool,
     /// The groups that have a damaged checkpoint, and so cannot send a snapshot.
     pub(crate) damaged: BTreeSet<usize>,
+    /// Those of them whose log is the only stored copy of the state. Nothing may trim it.
+    pub(crate) needs_log: BTreeSet<usize>,
     pub(crate) stall: Option<StallDetector>,
     /// A task that runs until the node is closed, unless its runtime ends before.
     runtime_probe: Option<JoinHandle<()>>,
@@ -84,6 +86,7 @@ impl Shared {
             full: false,
             lacks_descriptors: false,
             damaged: BTreeSet::new(),
+            needs_log: BTreeSet::new(),
             stall: None,
             runtime_probe: None,
             metrics,

@@ -62,7 +62,6 @@ pub(crate) struct Scrub {
     failures: [Option<String>; 2],
     /// The number of scrubs at which all files have been read since a checkpoint was found damaged.
     scrubs_due: u64,
-    holds_log: bool,
     /// The log's count of written bytes at the last two updates of the inventory.
     written: [u64; 2],
     metrics: DamageMetrics,
@@ -93,7 +92,6 @@ impl Scrub {
             forget_at: Duration::ZERO,
             failures: [None, None],
             scrubs_due: 0,
-            holds_log: false,
             written: [0; 2],
             metrics: DamageMetrics::default(),
         };
@@ -233,7 +231,8 @@ impl Scrub {
         let has_room =
             || is_recorded && self.scrubber.room_after_replacement() >= Some(free_bytes_min);
         let lacks_room = !found.checkpoints.is_empty() && !has_room();
-        let (is_log_damaged, mut action, mut needs_log) = (found.log.is_some(), None, false);
+        let (is_log_damaged, mut action) = (found.log.is_some(), None);
+        let mut needs_log = BTreeSet::new();
         let awaits_scrub = self.metrics.scrubs < self.scrubs_due || self.failures[0].is_some();
         for group in &found.checkpoints {
             let status = self.shared.status_cache().group(group.number() as usize)?;
@@ -257,18 +256,15 @@ impl Scrub {
                 Finding::Checkpoint(log)
             };
             action = action.max(Some(decide(finding, facts)));
-            needs_log |= log == LogStart::FirstEntry && !has_database && peers < Peers::HaveQuorum;
+            if log == LogStart::FirstEntry && !has_database && peers < Peers::HaveQuorum {
+                needs_log.insert(group.number() as usize);
+            }
         }
-        let holds_log = needs_log
-            && matches!(
-                action,
-                Some(Action::ReplaceCheckpoint | Action::AwaitScrub | Action::AwaitRoom)
-            );
-        match (std::mem::replace(&mut self.holds_log, holds_log), holds_log) {
-            (false, true) => _ = self.shared.log_holds.fetch_add(1, Ordering::SeqCst),
-            (true, false) => _ = self.shared.log_holds.fetch_sub(1, Ordering::SeqCst),
-            _ => {}
-        }
+        let rebuilds = matches!(
+            action,
+            Some(Action::ReplaceCheckpoint | Action::AwaitScrub | Action::AwaitRoom)
+        );
+        self.shared.status_cache().needs_log = if rebuilds { needs_log } else { BTreeSet::new() };
         action
     }
 

@@ -25,7 +25,8 @@ impl Rounds {
                     }
                     ForGroup::Decided(..) | ForGroup::Rewind(..) => self.prepare_log_read(),
                     ForGroup::Checkpointed(..) => {
-                        let is_held = self.shared.log_holds.load(Ordering::SeqCst) > 0;
+                        let is_held = self.shared.log_holds.load(Ordering::SeqCst) > 0
+                            || self.shared.status_cache().needs_log.contains(&group);
                         self.groups[group].core.hold_log(is_held);
                     }
                     _ => {}

@@ -192,6 +192,40 @@ async fn full_volume_recovers_once_trimming_is_allowed() {
 }
 
 #[tokio::test]
+async fn full_disk_spares_the_log_that_must_rebuild_a_damaged_checkpoint() {
+    async fn check<D: EngineDriver + Clone>(mut cluster: Nodes<D>)
+    where
+        Hosted<D>: Driver<Config = D::Config>,
+    {
+        cluster.config.scrub_interval = Duration::from_millis(50);
+        let volume = Volume::new(VOLUME_BYTES + 4 * SEGMENT_BYTES);
+        let cluster = open_on(cluster, Arc::clone(&volume)).await;
+        let node = cluster.node(N1);
+        write(&*node, 1).await;
+        node.checkpoint(LONG).await.unwrap();
+        let file = "checkpoint/g0.redb";
+        volume.disk.zero(file, 4096..volume.open(file, OpenMode::Read).unwrap().len().unwrap());
+        until("the finding", LONG, || node.metrics().damage, |it| it.is_unmended).await;
+
+        let mut serial = 2;
+        while node.status().groups[0].log_first == 1 && try_write(&*node, serial).await {
+            serial += 1;
+        }
+        assert_eq!(node.status().groups[0].log_first, 1);
+        cluster.stop(N1).await;
+
+        // The start needs room for a new checkpoint.
+        cluster.set_disk(N1, Arc::new(volume.disk.clone()));
+        volume.disk.set_capacity(None);
+        write(&*cluster.start(N1).await.unwrap(), serial).await;
+        cluster.close().await;
+    }
+    check(local()).await;
+    check(RaftCluster::new(1, Durability::Disk, counter())).await;
+    check(QuorumCluster::new(1, FaultModel::Crash, Durability::Disk, counter())).await;
+}
+
+#[tokio::test]
 async fn node_without_descriptors_uses_its_spares_and_trims_nothing() {
     let volume = Volume::new(1 << 30);
     let cluster = open_on(local(), Arc::clone(&volume)).await;
