@@ -233,8 +233,11 @@ async fn node_without_descriptors_uses_its_spares_and_trims_nothing() {
     let files = || volume.list(LOG_DIR).unwrap();
     let has_spares = |it: &Vec<String>| it.len() == 3 && !it.iter().any(|it| it.ends_with(".tmp"));
     until("two spares", LONG, files, has_spares).await;
+    // With a checkpoint, a trim needs no file, and so takes effect at once.
+    write(&*node, 1).await;
+    node.checkpoint(LONG).await.unwrap();
     volume.disk.set_out_of_files(true);
-    let mut serial = 1;
+    let mut serial = 2;
     while try_write(&*node, serial).await {
         serial += 1;
     }
@@ -244,8 +247,7 @@ async fn node_without_descriptors_uses_its_spares_and_trims_nothing() {
 
     volume.disk.set_out_of_files(false);
     write(&*node, serial).await;
-    let group = &node.status().groups[0];
-    assert_eq!((group.checkpoint, group.log_first), (0, 1));
+    assert_eq!(node.status().groups[0].log_first, 1);
     cluster.close().await;
 }
 
