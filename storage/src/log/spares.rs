@@ -53,7 +53,9 @@ struct List {
     ready: Vec<Spare>,
     /// Set when another spare cannot be made. Cleared only when all wanted spares are ready,
     /// because a partial one is useless.
-    shortage: Option<Shortage>,
+    is_short: bool,
+    /// The cause of the last shortage. It outlasts that, because callers see a full log for longer.
+    cause: Shortage,
     next: u64,
     /// The fewest spares that were ready since the last call of `remove_unused`.
     fewest: usize,
@@ -61,7 +63,7 @@ struct List {
 
 /// Why the log cannot make another spare. If both apply, the greater one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Shortage {
+enum Shortage {
     Descriptors,
     Space,
 }
@@ -69,16 +71,17 @@ pub(super) enum Shortage {
 impl List {
     fn add(&mut self, spare: Spare, wanted: usize) {
         self.ready.push(spare);
-        self.shortage.take_if(|_| self.ready.len() >= wanted);
+        self.is_short &= self.ready.len() < wanted;
+    }
+
+    fn run_short(&mut self, cause: Shortage) {
+        self.cause = if self.is_short { self.cause.max(cause) } else { cause };
+        self.is_short = true;
     }
 
     /// Whether the remaining room is only for votes and trims.
-    const fn is_full(&self) -> bool {
-        match self.shortage {
-            Some(Shortage::Space) => true,
-            Some(Shortage::Descriptors) => self.ready.is_empty(),
-            None => false,
-        }
+    fn is_full(&self) -> bool {
+        self.is_short && (self.cause == Shortage::Space || self.ready.is_empty())
     }
 }
 
@@ -106,7 +109,13 @@ impl Spares {
             fill_bytes: config.fill_bytes,
             wanted: config.spares,
             preparing: Arc::default(),
-            list: Arc::new(Mutex::new(List { ready, shortage: None, next, fewest: 0 })),
+            list: Arc::new(Mutex::new(List {
+                ready,
+                is_short: false,
+                cause: Shortage::Space,
+                next,
+                fewest: 0,
+            })),
         }
     }
 
@@ -120,8 +129,14 @@ impl Spares {
         (list.ready.len(), list.is_full())
     }
 
-    pub(super) fn shortage(&self) -> Option<Shortage> {
-        self.list().shortage
+    /// Whether a wanted spare cannot be made.
+    pub(super) fn is_short(&self) -> bool {
+        self.list().is_short
+    }
+
+    /// Whether the present or last shortage is one of descriptors.
+    pub(super) fn lacks_descriptors(&self) -> bool {
+        self.list().cause == Shortage::Descriptors
     }
 
     /// Whether fewer are ready than there should be.
@@ -145,7 +160,7 @@ impl Spares {
     /// would find that out too, but only after a while.
     pub(super) fn check_space(&self) {
         if self.lacks_room(0) {
-            self.list().shortage = Some(Shortage::Space);
+            self.list().run_short(Shortage::Space);
         }
     }
 
@@ -205,11 +220,12 @@ impl Spares {
         match self.try_fill(&mut preparing, bytes) {
             Ok(()) => Ok(true),
             Err((_, error)) if is_exhausted(&error) => {
-                let shortage =
+                let cause =
                     if lacks_descriptors(&error) { Shortage::Descriptors } else { Shortage::Space };
                 let mut list = self.list();
-                list.shortage =
-                    list.shortage.max(Some(shortage)).filter(|_| list.ready.len() < self.wanted);
+                if list.ready.len() < self.wanted {
+                    list.run_short(cause);
+                }
                 drop(list);
                 // Remove the unfinished file, so that other users of the disk can make progress.
                 self.remove_unfinished(&mut preparing)?;
@@ -400,12 +416,13 @@ mod tests {
             assert_eq!(log.spares.ready(), (1, lacks_space));
             let _last = log.spares.take().unwrap();
             assert_eq!(log.spares.ready(), (0, true));
-            assert_eq!(log.spares.shortage() == Some(Shortage::Space), lacks_space);
+            assert_eq!(log.spares.lacks_descriptors(), !lacks_space);
 
             disk.set_capacity(None);
             disk.set_out_of_files(false);
             while log.maintain().unwrap() {}
-            assert_eq!((log.spares.ready(), log.spares.shortage()), ((2, false), None));
+            assert_eq!((log.spares.ready(), log.spares.is_short()), ((2, false), false));
+            assert_eq!(log.spares.lacks_descriptors(), !lacks_space, "the cause stays");
         }
     }
 

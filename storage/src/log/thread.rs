@@ -16,7 +16,6 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::spares::Shortage;
 use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, Shared, Spares, StallDetector};
 use crate::{Group, Record, Seq};
 
@@ -165,9 +164,11 @@ impl LogThread {
         self.shared.state().health.clone()
     }
 
-    /// Whether the log waits for a file descriptor, and not for space, to prepare a segment.
+    /// Whether the log is [full](Health::Full) for lack of file descriptors, and not of space.
+    ///
+    /// The answer stays after the log has recovered, so it also explains an earlier refusal.
     pub fn lacks_descriptors(&self) -> bool {
-        self.spares.shortage() == Some(Shortage::Descriptors)
+        self.spares.lacks_descriptors()
     }
 
     /// Whether the log has started a segment on a nearly full disk since the last call.
@@ -418,7 +419,7 @@ fn fill(queue: &Queue, spares: &Spares, log: &Shared) {
                 std::thread::yield_now();
                 state = queue.state();
             }
-            Ok(false) if spares.shortage().is_some() => {
+            Ok(false) if spares.is_short() => {
                 if spares.ready().1 {
                     // Wake the writer: it may hold a trim that frees space, and reports the
                     // recovery.
