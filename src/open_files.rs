@@ -43,7 +43,7 @@ impl Demand {
         let Config { shard, log, checkpoint, retain, http, etcd, .. } = config;
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let groups = count(u64::from(shard.groups) + u64::from(shard.added_groups));
-        let log_bytes = [retain.bytes, checkpoint.log_bytes, checkpoint.log_bytes_max];
+        let log_bytes = [retain.bytes, checkpoint.log_bytes, checkpoint.effective_log_bytes_max()];
         let log_bytes = log_bytes.into_iter().fold(0, u64::saturating_add);
         Self {
             fixed: (MARGIN + FILES_PER_GROUP * groups).saturating_add(count(log.spares)),

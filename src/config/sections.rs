@@ -248,6 +248,15 @@ pub struct CheckpointConfig {
     pub interval: Duration,
 }
 
+impl CheckpointConfig {
+    /// Resolves a `log_bytes_max` of 0. Only the default of `log_bytes` grows by itself: an
+    /// operator who changes it wants that bound.
+    pub(crate) fn effective_log_bytes_max(&self) -> u64 {
+        let is_default = self.log_bytes == Self::default().log_bytes;
+        if is_default && self.log_bytes_max == 0 { 512 << 20 } else { self.log_bytes_max }
+    }
+}
+
 impl Default for CheckpointConfig {
     fn default() -> Self {
         Self { log_bytes: 64 << 20, log_bytes_max: 0, interval: Duration::from_secs(30) }

@@ -38,7 +38,7 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
         interval: checkpoint.interval.saturating_mul(groups.div_ceil(GROUPS_PER_INTERVAL)),
         ..CheckpointPolicy::default()
     };
-    host.checkpoint_log_bytes_max = log_bytes_max(checkpoint);
+    host.checkpoint_log_bytes_max = checkpoint.effective_log_bytes_max();
     host.checkpoint_deferred_above = defers_checkpoints(config)
         .then(|| SMALL_GROUP_BYTES.max(SMALL_STATE_BYTES / u64::from(groups)));
     host.snapshots.bytes_per_second = Some(snapshot.bytes_per_second).filter(|bytes| *bytes > 0);
@@ -49,12 +49,6 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.trim_on_low_space = retain.trim_on_low_space;
     host.log = log_config(log);
     host
-}
-
-/// Only the default of `log_bytes` grows by itself: an operator who changes it wants that bound.
-fn log_bytes_max(config: &CheckpointConfig) -> u64 {
-    let is_default = config.log_bytes == CheckpointConfig::default().log_bytes;
-    if is_default && config.log_bytes_max == 0 { 512 << 20 } else { config.log_bytes_max }
 }
 
 /// An operator who sets the interval wants it, and a namespace cools only after a checkpoint.
