@@ -80,6 +80,13 @@ async fn write(node: &dyn Replicator, serial: u64) {
     }
 }
 
+/// Waits until a log of one segment has both of its spares.
+async fn await_spares(volume: &Volume) {
+    let files = || volume.list(LOG_DIR).unwrap();
+    let has_spares = |it: &Vec<String>| it.len() == 3 && !it.iter().any(|it| it.ends_with(".tmp"));
+    until("two spares", LONG, files, has_spares).await;
+}
+
 async fn write_more_than_fits_and_restart<D: EngineDriver + Clone>(cluster: Nodes<D>)
 where
     Hosted<D>: Driver<Config = D::Config>,
@@ -198,7 +205,9 @@ async fn full_disk_spares_the_log_that_must_rebuild_a_damaged_checkpoint() {
         Hosted<D>: Driver<Config = D::Config>,
     {
         cluster.config.scrub_interval = Duration::from_millis(50);
-        let volume = Volume::new(VOLUME_BYTES + 4 * SEGMENT_BYTES);
+        // A timed checkpoint would rewrite the only pair, and so end the damage.
+        cluster.config.checkpoint.interval = Duration::from_secs(1 << 30);
+        let volume = Volume::new(VOLUME_BYTES);
         let cluster = open_on(cluster, Arc::clone(&volume)).await;
         let node = cluster.node(N1);
         write(&*node, 1).await;
@@ -207,11 +216,17 @@ async fn full_disk_spares_the_log_that_must_rebuild_a_damaged_checkpoint() {
         volume.disk.zero(file, 4096..volume.open(file, OpenMode::Read).unwrap().len().unwrap());
         until("the finding", LONG, || node.metrics().damage, |it| it.is_unmended).await;
 
+        await_spares(&volume).await;
+        let other = volume.open("other", OpenMode::Create).unwrap();
+        other.set_len(volume.free_bytes().unwrap() - FRAME_BYTES).unwrap();
+        // These frames use one of the spares, which the log cannot replace.
         let mut serial = 2;
-        while node.status().groups[0].log_first == 1 && try_write(&*node, serial).await {
+        while serial <= 2 + SEGMENT_BYTES / FRAME_BYTES && try_write(&*node, serial).await {
             serial += 1;
         }
-        assert_eq!(node.status().groups[0].log_first, 1);
+        let state = || (node.health(), node.status().groups[0].log_first);
+        until("a full disk", LONG, state, |it| it.0 == Health::StorageFull || it.1 > 1).await;
+        assert_eq!(state().1, 1);
         cluster.stop(N1).await;
 
         // The start needs room for a new checkpoint.
@@ -230,9 +245,7 @@ async fn node_without_descriptors_uses_its_spares_and_trims_nothing() {
     let volume = Volume::new(1 << 30);
     let cluster = open_on(local(), Arc::clone(&volume)).await;
     let node = cluster.node(N1);
-    let files = || volume.list(LOG_DIR).unwrap();
-    let has_spares = |it: &Vec<String>| it.len() == 3 && !it.iter().any(|it| it.ends_with(".tmp"));
-    until("two spares", LONG, files, has_spares).await;
+    await_spares(&volume).await;
     // With a checkpoint, a trim needs no file, and so takes effect at once.
     write(&*node, 1).await;
     node.checkpoint(LONG).await.unwrap();
