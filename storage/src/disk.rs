@@ -176,6 +176,16 @@ pub trait DiskFile: Debug + Send + Sync {
         Ok(self.len()? == 0)
     }
 
+    /// Returns the space that the file takes on the disk, which excludes its holes. The default
+    /// returns its length.
+    ///
+    /// # Errors
+    ///
+    /// As [`len`](Self::len).
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.len()
+    }
+
     /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors

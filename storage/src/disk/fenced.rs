@@ -126,6 +126,10 @@ impl DiskFile for FencedFile {
         unless_revoked(&self.is_revoked, || self.file.is_empty())
     }
 
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        unless_revoked(&self.is_revoked, || self.file.allocated_bytes())
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         unless_revoked(&self.is_revoked, || self.file.set_len(bytes))
     }

@@ -293,6 +293,10 @@ impl DiskFile for RealFile {
         Ok(self.file().metadata()?.len())
     }
 
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.file().metadata()?.blocks().saturating_mul(512))
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.file().set_len(bytes)
     }

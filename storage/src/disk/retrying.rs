@@ -144,6 +144,10 @@ impl DiskFile for RetryingFile {
         Ok(self.len()? == 0)
     }
 
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.file.allocated_bytes()
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.file.set_len(bytes)
     }

@@ -20,6 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::memory_disk::{name_in, not_found};
 use super::{Disk, DiskFile, OpenMode, SECTOR_BYTES, TOO_MANY_FILES};
 
+/// The unit in which a volume allocates space.
+const BLOCK_BYTES: usize = 4096;
+
 /// Which unsynced changes survive a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
@@ -79,6 +82,9 @@ struct Sim {
     /// No file can be opened.
     out_of_files: bool,
     capacity: Option<u64>,
+    volume: Option<u64>,
+    /// How many writes have failed for lack of space.
+    times_full: u64,
     /// The reads that fail, counted from the next one.
     outage: Range<u64>,
     bad_ranges: Vec<(String, Range<u64>)>,
@@ -93,6 +99,9 @@ struct SimFile {
     lost: BTreeSet<usize>,
     /// Sectors that cannot be read until they are written.
     bad: BTreeSet<usize>,
+    /// The blocks that were ever written. The others are holes.
+    blocks: BTreeSet<usize>,
+    handles: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -156,6 +165,8 @@ impl SimDisk {
             read_only: false,
             out_of_files: false,
             capacity: None,
+            volume: None,
+            times_full: 0,
             bad_ranges: Vec::new(),
             outage: 0..0,
         };
@@ -210,6 +221,8 @@ impl SimDisk {
             read_only: false,
             out_of_files: false,
             capacity: sim.capacity,
+            volume: sim.volume,
+            times_full: sim.times_full,
             bad_ranges: Vec::new(),
             outage: 0..0,
         };
@@ -226,6 +239,18 @@ impl SimDisk {
     /// Bounds the sum of the lengths of all files; `None` lifts the bound.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.sim().capacity = bytes;
+    }
+
+    /// Gives the disk a fixed size. Unlike a [capacity](Self::set_capacity), this works like a file
+    /// system: the disk reports its free space, holes take none, and a removed file keeps its
+    /// blocks until it is closed.
+    pub fn set_volume(&self, bytes: u64) {
+        self.sim().volume = Some(bytes);
+    }
+
+    /// Returns how many writes have failed for lack of space.
+    pub fn times_full(&self) -> u64 {
+        self.sim().times_full
     }
 
     /// Makes every change fail, as on a read-only file system.
@@ -349,13 +374,25 @@ impl Sim {
         self.names.values().map(|id| self.files[id].current.len() as u64).sum()
     }
 
-    fn room_for(&self, more: u64) -> io::Result<()> {
-        match self.capacity {
-            Some(capacity) if self.used() + more > capacity => {
-                Err(io::ErrorKind::StorageFull.into())
-            }
-            _ => Ok(()),
+    /// Returns the free space of the volume, if the disk is one.
+    fn free(&self) -> Option<u64> {
+        let (volume, named) = (self.volume?, BTreeSet::from_iter(self.names.values()));
+        let files = self.files.iter().filter(|(id, file)| file.handles > 0 || named.contains(id));
+        Some(volume.saturating_sub(files.map(|(_, file)| file.allocated()).sum()))
+    }
+
+    /// Checks that a file may grow to the length `end`, and get the blocks of `written`.
+    fn room_for(&mut self, id: u64, end: u64, written: Range<usize>) -> io::Result<()> {
+        let file = &self.files[&id];
+        let longer = end.saturating_sub(file.current.len() as u64);
+        let new = blocks(written).filter(|block| !file.blocks.contains(block)).count();
+        if longer > 0 && self.capacity.is_some_and(|capacity| self.used() + longer > capacity)
+            || new > 0 && self.free().is_some_and(|free| free < (new * BLOCK_BYTES) as u64)
+        {
+            self.times_full += 1;
+            return Err(io::ErrorKind::StorageFull.into());
         }
+        Ok(())
     }
 
     fn alive(&self, incarnation: u64) -> io::Result<()> {
@@ -412,7 +449,15 @@ fn resize_zeroed(bytes: &mut Vec<u8>, len: usize) {
     bytes.append(&mut vec![0; len - bytes.len()]);
 }
 
+fn blocks(bytes: Range<usize>) -> Range<usize> {
+    if bytes.is_empty() { 0..0 } else { bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES) }
+}
+
 impl SimFile {
+    fn allocated(&self) -> u64 {
+        (self.blocks.len() * BLOCK_BYTES) as u64
+    }
+
     /// Applies a power cut: keeps or drops each unsynced sector.
     fn settle(&mut self, keep: Keep, rng: &mut fastrand::Rng) {
         let len = match keep {
@@ -439,6 +484,8 @@ impl SimFile {
         self.current = image;
         self.unsynced.clear();
         self.lost.clear();
+        self.blocks.split_off(&len.div_ceil(BLOCK_BYTES));
+        self.handles = 0;
     }
 
     fn write(&mut self, offset: usize, bytes: &[u8]) {
@@ -447,6 +494,7 @@ impl SimFile {
             self.resize(end);
         }
         self.current[offset..end].copy_from_slice(bytes);
+        self.blocks.extend(blocks(offset..end));
         if !bytes.is_empty() {
             for sector in offset / SECTOR_BYTES..=(end - 1) / SECTOR_BYTES {
                 self.lost.remove(&sector);
@@ -459,6 +507,7 @@ impl SimFile {
     fn resize(&mut self, len: usize) {
         let old = self.current.len();
         resize_zeroed(&mut self.current, len);
+        self.blocks.split_off(&len.div_ceil(BLOCK_BYTES));
         let (low, high) = (old.min(len), old.max(len));
         if low < high {
             self.unsynced.extend(low / SECTOR_BYTES..=(high - 1) / SECTOR_BYTES);
@@ -505,7 +554,8 @@ fn apply(change: &NameChange, names: &mut BTreeMap<String, u64>, dirs: &mut BTre
 impl Disk for SimDisk {
     /// With a capacity, the disk fills up without a warning.
     fn free_bytes(&self) -> Option<u64> {
-        self.sim().capacity.is_none().then_some(u64::MAX)
+        let sim = self.sim();
+        sim.free().or_else(|| sim.capacity.is_none().then_some(u64::MAX))
     }
 
     fn create_dir_all(&self, dir: &str) -> io::Result<()> {
@@ -562,6 +612,7 @@ impl Disk for SimDisk {
                 id
             }
         };
+        sim.file(id).handles += 1;
         let writes = mode != OpenMode::Read;
         let incarnation = sim.incarnation;
         Ok(Box::new(SimHandle {
@@ -680,6 +731,15 @@ impl SimHandle {
     }
 }
 
+impl Drop for SimHandle {
+    fn drop(&mut self) {
+        let mut sim = self.disk.sim();
+        if sim.incarnation == self.incarnation {
+            sim.file(self.id).handles -= 1;
+        }
+    }
+}
+
 impl DiskFile for SimHandle {
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let mut sim = self.disk.sim();
@@ -711,10 +771,7 @@ impl DiskFile for SimHandle {
         sim.alive(self.incarnation)?;
         let fault = sim.count()?;
         let end = offset + bytes.len() as u64;
-        let more = end.saturating_sub(sim.file(self.id).current.len() as u64);
-        if more > 0 {
-            sim.room_for(more)?;
-        }
+        sim.room_for(self.id, end, offset as usize..end as usize)?;
         let written = match fault {
             None => bytes.len(),
             Some(Fault::Full) => 0,
@@ -750,6 +807,12 @@ impl DiskFile for SimHandle {
         Ok(sim.file(self.id).current.len() as u64)
     }
 
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        let mut sim = self.disk.sim();
+        sim.alive(self.incarnation)?;
+        Ok(sim.file(self.id).allocated())
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.writable()?;
         let mut sim = self.disk.sim();
@@ -757,10 +820,7 @@ impl DiskFile for SimHandle {
         if let Some(fault) = sim.count()? {
             return Err(fault.error());
         }
-        let more = bytes.saturating_sub(sim.file(self.id).current.len() as u64);
-        if more > 0 {
-            sim.room_for(more)?;
-        }
+        sim.room_for(self.id, bytes, 0..0)?;
         sim.file(self.id).resize(bytes as usize);
         sim.answer()
     }
@@ -769,6 +829,21 @@ impl DiskFile for SimHandle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn volume_charges_written_blocks_until_their_file_is_closed() {
+        let disk = SimDisk::new(1);
+        disk.set_volume(3 * 4096);
+        let file = disk.open("a", OpenMode::Create).unwrap();
+        file.set_len(1 << 20).unwrap();
+        file.write_at(4095, &[1; 2]).unwrap();
+        assert_eq!((disk.free_bytes(), file.allocated_bytes().unwrap()), (Some(4096), 8192));
+        assert!(file.write_at(16_383, &[1; 2]).is_err() && disk.times_full() == 1);
+        disk.remove("a").unwrap();
+        assert_eq!(disk.free_bytes(), Some(4096));
+        drop(file);
+        assert_eq!(disk.free_bytes(), Some(3 * 4096));
+    }
 
     fn read(disk: &SimDisk, path: &str) -> io::Result<Vec<u8>> {
         let file = disk.open(path, OpenMode::Read)?;
