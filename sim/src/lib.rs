@@ -87,6 +87,8 @@ mod sweep;
 mod switching;
 mod violation;
 #[cfg(feature = "cli")]
+mod volumes;
+#[cfg(feature = "cli")]
 mod whole_nodes;
 mod workload;
 
@@ -118,4 +120,5 @@ pub use {
     mistakes::run_mistakes,
     moves::{MovesReport, run_groups, run_moves},
     replacements::run_replacements,
+    volumes::run_volumes,
 };

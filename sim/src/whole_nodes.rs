@@ -24,7 +24,7 @@ use quorate_engine::Note;
 use quorate_host::{HostConfig, Hosted, LogConfig, Notes, Retain};
 use quorate_replicator::{
     ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Replicator,
-    Session, StateMachine, Transport as _,
+    Session, ShardKey, StateMachine, Transport as _,
 };
 use quorate_shard::{Kv, Shards};
 use quorate_state::Activator;
@@ -329,6 +329,13 @@ impl<'a> Cluster<'a> {
 
     pub(crate) fn any_running(&mut self) -> NodeId {
         *self.rng.choice(self.running.keys()).expect("a node is running")
+    }
+
+    /// Returns the client of a running node, and the namespace that it uses in `group`.
+    pub(crate) fn kv(&self, id: NodeId, group: GroupId) -> (Kv, ShardKey) {
+        let Client { kv, namespace, .. } =
+            self.running[&id].clients[group.number() as usize].clone();
+        (kv, namespace)
     }
 
     pub(crate) fn notes(&self, id: NodeId) -> Notes {

@@ -13,9 +13,16 @@ pub(crate) struct Kind {
     pub(crate) driver: DriverName,
     pub(crate) scenario: Option<Scenario>,
     pub(crate) workload: Workload,
-    pub(crate) has_mistakes: bool,
-    pub(crate) has_damage: bool,
-    pub(crate) has_slow_links: bool,
+    pub(crate) trouble: Option<Trouble>,
+}
+
+/// What a run of whole nodes must cope with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    Mistakes,
+    Damage,
+    SlowLinks,
+    SmallVolumes,
 }
 
 impl Kind {
@@ -23,14 +30,7 @@ impl Kind {
     pub(crate) fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for &driver in DriverName::value_variants() {
-            let plain = Self {
-                driver,
-                scenario: None,
-                workload: Workload::Keys,
-                has_mistakes: false,
-                has_damage: false,
-                has_slow_links: false,
-            };
+            let plain = Self { driver, scenario: None, workload: Workload::Keys, trouble: None };
             if matches!(driver, DriverName::Moves | DriverName::Replacements) {
                 all.push(plain);
                 continue;
@@ -38,11 +38,9 @@ impl Kind {
             let applies = |it: &&Workload| **it != Workload::Forming || driver == DriverName::Raft;
             let workloads = Workload::ALL.iter().filter(applies);
             all.extend(workloads.map(|&workload| Self { workload, ..plain }));
-            all.push(Self { has_mistakes: true, ..plain });
-            all.push(Self { has_damage: true, ..plain });
-            all.extend(
-                (driver != DriverName::Local).then_some(Self { has_slow_links: true, ..plain }),
-            );
+            let with = |trouble| Self { trouble: Some(trouble), ..plain };
+            all.extend([Trouble::Mistakes, Trouble::Damage, Trouble::SmallVolumes].map(with));
+            all.extend((driver != DriverName::Local).then(|| with(Trouble::SlowLinks)));
             if driver == DriverName::Quorum {
                 all.extend(plain.with_each_scenario());
             }
@@ -67,15 +65,13 @@ impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let driver = self.driver.to_possible_value().expect("no driver is hidden");
         write!(f, "--driver {}", driver.get_name())?;
-        if self.has_mistakes {
-            f.write_str(" --mistakes")?;
-        }
-        if self.has_damage {
-            f.write_str(" --damage")?;
-        }
-        if self.has_slow_links {
-            f.write_str(" --links")?;
-        }
+        f.write_str(match self.trouble {
+            None => "",
+            Some(Trouble::Mistakes) => " --mistakes",
+            Some(Trouble::Damage) => " --damage",
+            Some(Trouble::SlowLinks) => " --links",
+            Some(Trouble::SmallVolumes) => " --volumes",
+        })?;
         if self.workload != Workload::Keys {
             write!(f, " --workload {}", self.workload.name())?;
         }

@@ -20,7 +20,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_sim::{Scenario, Violation, Workload};
 
 use driver_name::DriverName;
-use kind::Kind;
+use kind::{Kind, Trouble};
 use panics::caught;
 use run_times::RunTimes;
 use total::Total;
@@ -53,6 +53,10 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
     #[arg(conflicts_with_all = ["mistakes", "damage", "search"])]
     links: bool,
+    /// Run whole nodes on volumes of a fixed size
+    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
+    #[arg(conflicts_with_all = ["mistakes", "damage", "links", "search"])]
+    volumes: bool,
     /// The scenario to run; by default each seed picks one. Quorum driver only.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
@@ -98,16 +102,16 @@ struct Arguments {
 }
 
 impl Arguments {
-    const fn kind(&self) -> Kind {
-        let Self { driver, scenario, workload, mistakes, damage, links, .. } = *self;
-        Kind {
-            driver,
-            scenario,
-            workload,
-            has_mistakes: mistakes,
-            has_damage: damage,
-            has_slow_links: links,
-        }
+    fn kind(&self) -> Kind {
+        let Self { driver, scenario, workload, .. } = *self;
+        let flags = [
+            (self.mistakes, Trouble::Mistakes),
+            (self.damage, Trouble::Damage),
+            (self.links, Trouble::SlowLinks),
+            (self.volumes, Trouble::SmallVolumes),
+        ];
+        let trouble = flags.into_iter().find_map(|(is_set, trouble)| is_set.then_some(trouble));
+        Kind { driver, scenario, workload, trouble }
     }
 }
 
@@ -189,10 +193,8 @@ fn main() -> ExitCode {
     bar.set_style(style.expect("the template is valid"));
     let began = Instant::now();
     let next = AtomicU64::new(0);
-    let (total, run_times) = (
-        Total::new(arguments.driver, arguments.mistakes || arguments.damage || arguments.links),
-        RunTimes::default(),
-    );
+    let (total, run_times) =
+        (Total::new(arguments.driver, arguments.kind().trouble.is_some()), RunTimes::default());
     let progress = Mutex::new(Progress { total, violations: 0, run_times });
     let work = || {
         loop {

@@ -3,11 +3,11 @@
 use quorate_sim::{
     Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
     Subject, Violation, run_cluster_with, run_damage, run_groups, run_links, run_mistakes,
-    run_replacements, run_with,
+    run_replacements, run_volumes, run_with,
 };
 
 use crate::driver_name::DriverName;
-use crate::kind::Kind;
+use crate::kind::{Kind, Trouble};
 
 /// The sum of the reports of one or more runs.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,24 +32,23 @@ impl Total {
 
     /// Runs one seed and returns its statistics.
     pub(crate) fn of(kind: Kind, seed: u64, trace: bool) -> Result<Self, Violation> {
-        let Kind { driver, scenario, workload, has_mistakes, has_damage, has_slow_links } = kind;
+        let Kind { driver, scenario, workload, trouble } = kind;
         let mut print_line = |line: &str| {
             if trace {
                 println!("{line}");
             }
         };
-        if has_mistakes || has_damage || has_slow_links {
+        if let Some(trouble) = trouble {
             let driver = match driver {
                 DriverName::Local => Driver::Local,
                 DriverName::Raft | DriverName::Moves | DriverName::Replacements => Driver::Raft,
                 DriverName::Quorum => Driver::Quorum,
             };
-            let run = if has_damage {
-                run_damage
-            } else if has_slow_links {
-                run_links
-            } else {
-                run_mistakes
+            let run = match trouble {
+                Trouble::Mistakes => run_mistakes,
+                Trouble::Damage => run_damage,
+                Trouble::SlowLinks => run_links,
+                Trouble::SmallVolumes => run_volumes,
             };
             return run(driver, seed, &mut print_line).map(Self::WholeNodes);
         }

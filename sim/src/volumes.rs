@@ -1,0 +1,238 @@
+//! Simulates whole nodes on volumes of a fixed size. All sizes are 1/512 of the defaults.
+//!
+//! 1. No acknowledged write is lost, and retained log stays unless it may be trimmed.
+//! 2. A node refuses writes before its state outgrows the volume, and still takes deletes.
+//! 3. Without other writers, no write to the disk fails for lack of space.
+//! 4. No peer and no backup makes a node refuse a write.
+//! 5. With ample space, the checkpoints have the same indexes as on a disk of unknown size.
+//! 6. When space returns, writes resume without a restart, and every node catches up.
+
+mod writer;
+
+use std::time::Duration;
+
+use quorate_host::Retain;
+use quorate_replicator::{BackupRequest, Consistency, NodeId};
+use quorate_storage::{Disk as _, OpenMode, SimDisk};
+
+use self::writer::Writer;
+use crate::coverage::Coverage;
+use crate::lockstep::in_paused_time;
+use crate::simulation::Driver;
+use crate::violation::{Checked, Violation, violation};
+use crate::whole_nodes::ledger::Program;
+use crate::whole_nodes::{Cluster, PATIENCE};
+
+const SEGMENT_BYTES: u64 = 32 << 10;
+
+/// The fixed part of the manual's rule for the size of a volume.
+const BASE_BYTES: u64 = 25 * SEGMENT_BYTES / 2;
+
+/// The pages of a small checkpoint do not scale down.
+const GROUP_BYTES: u64 = 192 << 10;
+
+/// Nor do the pieces in which a group counts its retained log.
+const PIECE_BYTES: u64 = 256 << 10;
+
+/// The file of another program on the volume.
+const OTHER_FILE: &str = "other";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Case {
+    /// Lone small writes, whose log is much larger than their weight.
+    SmallWrites,
+    /// A peer needs a snapshot, and has no room for it.
+    StuckPeer,
+    /// A peer receives its snapshot slowly.
+    SlowPeer,
+    /// A backup begins, and never reads.
+    StuckBackup,
+    /// The clients add keys until they are refused.
+    GrowingState,
+    /// The configuration retains the whole log.
+    EndlessRetention,
+    /// Another program fills the volumes.
+    OtherProgram,
+    AmpleSpace,
+}
+
+impl Case {
+    fn of(driver: Driver, seed: u64) -> Self {
+        use Case::*;
+        let alone =
+            [SmallWrites, StuckBackup, GrowingState, EndlessRetention, OtherProgram, AmpleSpace];
+        let peers: &[_] = if driver == Driver::Local { &[] } else { &[StuckPeer, SlowPeer] };
+        let cases = [&alone, peers].concat();
+        cases[seed as usize % cases.len()]
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::SmallWrites => "runs with small writes",
+            Self::StuckPeer => "stuck peers",
+            Self::SlowPeer => "slow peers",
+            Self::StuckBackup => "stuck backups",
+            Self::GrowingState => "growing states",
+            Self::EndlessRetention => "runs that retain everything",
+            Self::OtherProgram => "volumes that another program fills",
+            Self::AmpleSpace => "runs with ample space",
+        }
+    }
+}
+
+/// Runs one seed, and passes a description of each fault to `trace`.
+///
+/// # Errors
+///
+/// Returns the first violated invariant.
+pub fn run_volumes(
+    driver: Driver,
+    seed: u64,
+    trace: &mut dyn FnMut(&str),
+) -> Result<Coverage, Violation> {
+    let (cases, indexes) = run(driver, seed, true, trace)?;
+    if Case::of(driver, seed) == Case::AmpleSpace {
+        let (_, expected) = run(driver, seed, false, trace)?;
+        if indexes != expected {
+            return violation(format!("the checkpoints are at {indexes:?}, not at {expected:?}"));
+        }
+    }
+    Ok(cases)
+}
+
+/// Also returns the indexes of the checkpoints that the writer has seen.
+fn run(
+    driver: Driver,
+    seed: u64,
+    is_size_known: bool,
+    trace: &mut dyn FnMut(&str),
+) -> Checked<(Coverage, Vec<u64>)> {
+    in_paused_time(async {
+        let sizes: &[_] = if driver == Driver::Raft { &[3] } else { &[4] };
+        let mut cluster = Cluster::draw_among(driver, sizes, &[1, 1, 2, 3], seed, trace);
+        let case = Case::of(driver, seed);
+        let state_bytes = cluster.rng.u64(64 << 10..256 << 10);
+        let volume = configure(&mut cluster, case, state_bytes);
+        for id in &cluster.ids {
+            let disk = cluster.disks.entry(*id).insert_entry(SimDisk::new(seed));
+            match is_size_known {
+                true => disk.get().set_volume(volume),
+                false => disk.get().set_capacity(Some(u64::MAX / 2)),
+            }
+        }
+        cluster.record(case.name());
+        cluster.log(&format!("the state has {state_bytes} bytes, and each volume {volume}"));
+        let mut writer = Writer::new(&mut cluster, case == Case::SmallWrites);
+        let outcome = episode(&mut writer, case, state_bytes, volume).await;
+        let indexes = writer.checkpoints;
+        Ok((cluster.end(outcome).await?, indexes))
+    })
+}
+
+/// Returns the size of each volume.
+fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
+    (cluster.has_databases, cluster.is_idle) = (false, true);
+    let Cluster { host, rng, .. } = cluster;
+    host.log.segment_bytes = SEGMENT_BYTES;
+    host.checkpoint.log_bytes = 4 * SEGMENT_BYTES;
+    host.checkpoint_log_bytes_max = 32 * SEGMENT_BYTES;
+    // A large state leaves out the timed checkpoints.
+    host.checkpoint.interval = Duration::from_secs(if rng.bool() { 1 << 20 } else { 8 });
+    host.snapshots.free_bytes_min = SEGMENT_BYTES;
+    host.retain = Retain { bytes: 4 * SEGMENT_BYTES, age: Duration::ZERO };
+    // The rule of earlier releases allowed five times the state.
+    let factor = if rng.bool() { 8 } else { 5 };
+    let groups = u64::from(host.groups);
+    let mut volume = BASE_BYTES + groups * GROUP_BYTES + factor * state_bytes;
+    match case {
+        Case::StuckPeer | Case::SlowPeer | Case::StuckBackup if rng.bool() => {
+            host.trim_on_low_space = false;
+            // The log of a quiet group would hold the segments that it shares with the others.
+            host.retain.bytes = 0;
+            volume += groups * 2 * PIECE_BYTES;
+        }
+        Case::EndlessRetention => (host.trim_on_low_space, host.retain.bytes) = (false, u64::MAX),
+        Case::AmpleSpace => volume = 1 << 30,
+        _ => {}
+    }
+    if case == Case::SlowPeer {
+        host.snapshots.bytes_per_second = Some(state_bytes / 30);
+    }
+    volume
+}
+
+async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u64) -> Checked {
+    writer.cluster.start_all(Program::Usual).await?;
+    writer.cluster.until_ready().await?;
+    writer.load(state).await?;
+    let mut disturbed = Vec::new();
+    match case {
+        Case::SmallWrites => writer.overwrite_with_power_cuts(3 * volume / 2).await?,
+        Case::AmpleSpace => writer.overwrite(3 << 20).await?,
+        Case::StuckPeer | Case::SlowPeer => {
+            let peer = writer.cluster.any_running();
+            writer.cluster.crash(peer).await;
+            writer.overwrite(volume).await?;
+            if case == Case::StuckPeer {
+                fill(&writer.cluster.disks[&peer], SEGMENT_BYTES);
+                disturbed.push(peer);
+            }
+            writer.cluster.start(peer, Program::Usual).await?;
+            writer.avoided = Some(peer);
+            writer.overwrite(2 * volume).await?;
+        }
+        Case::StuckBackup => {
+            let id = writer.cluster.any_running();
+            let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
+            let backup = writer.cluster.running[&id].replicator.backup(request, PATIENCE).await;
+            let _backup = backup.or_else(|error| violation(format!("no backup: {error}")))?;
+            writer.overwrite(2 * volume).await?;
+        }
+        Case::GrowingState => {
+            writer.write_until_refused(volume, true).await?;
+            let id = writer.cluster.any_running();
+            writer.cluster.start(id, Program::Usual).await?;
+            writer.delete_half().await?;
+        }
+        Case::EndlessRetention => {
+            writer.write_until_refused(volume, false).await?;
+            let nodes = writer.cluster.running.values();
+            if nodes.flat_map(|it| it.replicator.status().groups).any(|it| it.log_first > 1) {
+                return violation("a node has trimmed the log that it must retain".to_owned());
+            }
+            writer.cluster.host.trim_on_low_space = true;
+            writer.cluster.start_all(Program::Usual).await?;
+        }
+        Case::OtherProgram => {
+            disturbed.clone_from(&writer.cluster.ids);
+            disturbed.iter().for_each(|id| fill(&writer.cluster.disks[id], 0));
+            writer.write_until_refused(volume, true).await?;
+        }
+    }
+    recover(writer, &disturbed, volume).await
+}
+
+/// Removes the files of the other program from the `disturbed` nodes, and checks all nodes.
+async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId], volume: u64) -> Checked {
+    for id in disturbed {
+        writer.cluster.disks[id].remove(OTHER_FILE).expect("the file exists");
+    }
+    writer.cluster.until_ready().await?;
+    writer.check().await?;
+    writer.avoided = None;
+    writer.overwrite_with_power_cuts(volume / 2).await?;
+    writer.check().await?;
+    let mut disks = writer.cluster.disks.iter();
+    match disks.find(|(id, disk)| !disturbed.contains(id) && disk.times_full() > 0) {
+        Some((id, _)) => violation(format!("{id} has filled its own disk")),
+        None => Ok(()),
+    }
+}
+
+/// Lets another program take all but `left` bytes of the free space.
+fn fill(disk: &SimDisk, left: u64) {
+    let bytes = disk.free_bytes().expect("it is a volume").saturating_sub(left) / 4096 * 4096;
+    let file = disk.open(OTHER_FILE, OpenMode::Create).expect("the disk works");
+    let stored = file.write_at(0, &vec![0; bytes as usize]).and_then(|()| file.sync());
+    stored.and_then(|()| disk.sync_dir("")).expect("the file fits");
+}

@@ -1,0 +1,214 @@
+//! A client that writes one key at a time, and knows the value of each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_replicator::{ErrorKind, GroupId, NodeId};
+use quorate_shard::kv::{DeleteOptions, PutOptions, ReadOptions};
+use tokio::time::{Instant, sleep};
+
+use crate::violation::{Checked, violation};
+use crate::whole_nodes::ledger::Program;
+use crate::whole_nodes::{Cluster, PATIENCE};
+
+/// About what the state charges for a key besides its value.
+const KEY_BYTES: u64 = 128;
+
+/// A refusal that lasts this long counts as final.
+const LASTING: Duration = Duration::from_secs(20);
+
+pub(super) struct Writer<'a, 'b> {
+    pub(super) cluster: &'a mut Cluster<'b>,
+    /// A node that lags, and gets no calls.
+    pub(super) avoided: Option<NodeId>,
+    /// The indexes of the first node's checkpoints in the first group.
+    pub(super) checkpoints: Vec<u64>,
+    value_bytes: usize,
+    /// The byte that fills the value of each key, or `None` for a deleted key.
+    values: BTreeMap<u32, Option<u8>>,
+    /// The keys with a write whose outcome is unknown.
+    unknown: BTreeSet<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Accepted,
+    DiskFull,
+    /// Any other error, such as a timeout during an election.
+    Failed,
+}
+
+impl<'a, 'b> Writer<'a, 'b> {
+    pub(super) fn new(cluster: &'a mut Cluster<'b>, has_small_values: bool) -> Self {
+        let value_bytes =
+            if has_small_values { 400 } else { [1000, 2100, 3000, 4200][cluster.rng.usize(..4)] };
+        let (values, unknown) = Default::default();
+        Self { cluster, avoided: None, checkpoints: Vec::new(), value_bytes, values, unknown }
+    }
+
+    fn group(&self, key: u32) -> GroupId {
+        GroupId::new(key % self.cluster.host.groups)
+    }
+
+    /// Returns a name whose order differs from that of the numbers, so that new keys split pages.
+    const fn name(key: u32) -> [u8; 4] {
+        key.wrapping_mul(2_654_435_761).to_be_bytes()
+    }
+
+    fn any_node(&mut self) -> NodeId {
+        let ids =
+            Vec::from_iter(self.cluster.running.keys().filter(|id| Some(**id) != self.avoided));
+        *ids[self.cluster.rng.usize(..ids.len())]
+    }
+
+    async fn attempt(&mut self, key: u32, value: Option<u8>) -> Outcome {
+        let (id, name, within) = (self.any_node(), Self::name(key), Duration::from_secs(5));
+        let (kv, namespace) = self.cluster.kv(id, self.group(key));
+        let written = match value.map(|byte| vec![byte; self.value_bytes]) {
+            Some(value) => {
+                let options = PutOptions::default().within(within);
+                kv.put(&namespace, &name, &value, options).await.map(drop)
+            }
+            None => {
+                let options = DeleteOptions::default().within(within);
+                kv.delete(&namespace, &name, options).await.map(drop)
+            }
+        };
+        let Err(error) = written else {
+            self.values.insert(key, value);
+            return Outcome::Accepted;
+        };
+        self.unknown.extend(error.may_commit().then_some(key));
+        sleep(Duration::from_millis(200)).await;
+        if error.kind() == ErrorKind::Full { Outcome::DiskFull } else { Outcome::Failed }
+    }
+
+    /// Repeats a write until it is accepted. Returns `false` if that takes `patience`.
+    async fn insist(&mut self, key: u32, value: Option<u8>, patience: Duration) -> bool {
+        let end = Instant::now() + patience;
+        while Instant::now() < end {
+            if self.attempt(key, value).await == Outcome::Accepted {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Writes a key. No node may report a full disk.
+    async fn put(&mut self, key: u32) -> Checked {
+        let (value, end) = (self.cluster.rng.u8(..), Instant::now() + PATIENCE);
+        loop {
+            match self.attempt(key, Some(value)).await {
+                Outcome::Accepted => break,
+                Outcome::Failed if Instant::now() < end => {}
+                outcome => {
+                    return violation(format!("a write ends as {outcome:?}{}", self.disks()));
+                }
+            }
+        }
+        if let Some(first) = self.cluster.running.values().next() {
+            self.checkpoints.push(first.replicator.status().groups[0].checkpoint);
+            self.checkpoints.dedup();
+        }
+        Ok(())
+    }
+
+    fn disks(&self) -> String {
+        let nodes = self.cluster.running.iter().map(|(id, node)| {
+            let (health, metrics) = (node.replicator.health(), node.replicator.metrics());
+            let (log, free) = (metrics.log_bytes, metrics.disk_free_bytes.unwrap_or_default());
+            format!("; {id} has {log} bytes of log and {free} free, and is {health}")
+        });
+        nodes.collect()
+    }
+
+    /// Adds keys until the state has about `bytes`, and stores them in a checkpoint.
+    pub(super) async fn load(&mut self, bytes: u64) -> Checked {
+        for key in 0..bytes / (self.value_bytes as u64 + KEY_BYTES) {
+            self.put(key as u32).await?;
+        }
+        for node in self.cluster.running.values() {
+            let stored = node.replicator.checkpoint(PATIENCE).await;
+            stored.or_else(|error| violation(format!("no checkpoint: {error}")))?;
+        }
+        Ok(())
+    }
+
+    fn any_key(&mut self) -> u32 {
+        loop {
+            let key = self.cluster.rng.u32(..self.values.len() as u32);
+            if self.values[&key].is_some() {
+                return key;
+            }
+        }
+    }
+
+    /// Returns at least how much log a lone write takes. A validator also stores votes and a proof.
+    fn log_bytes_of_write(&self) -> u64 {
+        let sectors = if self.cluster.ids.len() == 4 { 3 } else { 1 };
+        (self.value_bytes as u64).next_multiple_of(512) + sectors * 512
+    }
+
+    /// Overwrites keys with `bytes` of log.
+    pub(super) async fn overwrite(&mut self, bytes: u64) -> Checked {
+        for _ in 0..bytes / self.log_bytes_of_write() {
+            let key = self.any_key();
+            self.put(key).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn overwrite_with_power_cuts(&mut self, bytes: u64) -> Checked {
+        let first = self.cluster.rng.u64(..bytes);
+        self.overwrite(first).await?;
+        let id = self.cluster.any_running();
+        self.cluster.start(id, Program::Usual).await?;
+        self.cluster.until_ready().await?;
+        self.overwrite(bytes - first).await
+    }
+
+    /// Writes new or existing keys until the refusal lasts, which must come within `bytes_max`.
+    pub(super) async fn write_until_refused(&mut self, bytes_max: u64, adds: bool) -> Checked {
+        for _ in 0..=bytes_max / self.value_bytes as u64 {
+            let key = if adds { self.values.len() as u32 } else { self.any_key() };
+            if !self.insist(key, Some(0), LASTING).await {
+                self.cluster.log(&format!("the cluster refuses writes{}", self.disks()));
+                return Ok(());
+            }
+        }
+        violation(format!("the nodes take more than fits{}", self.disks()))
+    }
+
+    pub(super) async fn delete_half(&mut self) -> Checked {
+        let mut keys = Vec::from_iter(self.values.keys().copied());
+        keys.sort_by_key(|key| Self::name(*key));
+        for key in &keys[..keys.len() / 2] {
+            if !self.insist(*key, None, PATIENCE).await {
+                return violation(format!("a delete is refused{}", self.disks()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each node has the acknowledged values.
+    pub(super) async fn check(&self) -> Checked {
+        for id in self.cluster.running.keys() {
+            let mut fresh = BTreeSet::new();
+            for (key, expected) in self.values.iter().filter(|it| !self.unknown.contains(it.0)) {
+                let (kv, namespace) = self.cluster.kv(*id, self.group(*key));
+                let options = match fresh.insert(self.group(*key)) {
+                    true => ReadOptions::default().within(3 * PATIENCE),
+                    false => ReadOptions::local(),
+                };
+                let got = kv.get(&namespace, &Self::name(*key), options).await;
+                let got = got.or_else(|error| {
+                    violation(format!("{id} does not catch up: {error}{}", self.disks()))
+                })?;
+                if got.entry.map(|it| it.value[0]) != *expected {
+                    return violation(format!("{id} has a wrong value for the key {key}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
