@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -596,14 +597,17 @@ impl Backup {
     }
 }
 
-/// Returns the first free path of the form `{data_dir}.before-switch-N`.
+/// Returns the first free path of the form `{data_dir}.before-switch-N`. It is inside a directory
+/// that is the root of a volume, because the parent of that may not outlast a container.
 fn default_backup_path(data_dir: &Path) -> PathBuf {
     let path = data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned());
     let name = path.file_name().unwrap_or_else(|| OsStr::new("data"));
+    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
+    let is_volume = path.parent().is_some_and(|parent| device(parent) != device(&path));
     let numbered = |number: u64| {
         let mut name = name.to_owned();
         name.push(format!(".before-switch-{number}"));
-        path.with_file_name(name)
+        if is_volume { path.join(name) } else { path.with_file_name(name) }
     };
     (1..).map(numbered).find(|path| !path.exists()).expect("some number is unused")
 }
