@@ -1,8 +1,10 @@
 //! The threads of a server.
 
+use std::sync::mpsc;
+use std::time::Duration;
 use std::{io, thread};
 
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 const NAME: &str = "quorate-http";
@@ -22,14 +24,27 @@ impl Threads {
             if count == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
         // A round of the node wakes them from its own thread.
         builder.global_queue_interval(1);
-        let runtime =
-            builder.worker_threads(count.into()).thread_name(NAME).enable_all().build()?;
-        let (handle, (running, stopped)) = (runtime.handle().clone(), oneshot::channel());
-        thread::Builder::new().name(NAME.into()).spawn(move || {
-            let _ = runtime.block_on(stopped);
-            runtime.shutdown_background();
+        builder.worker_threads(count.into()).thread_name(NAME).enable_all();
+        // tokio panics if the system refuses a worker, or its only thread for blocking work. So
+        // that thread starts now, and stays.
+        let mut start = move || -> io::Result<Runtime> {
+            let runtime = builder.thread_keep_alive(Duration::MAX).build()?;
+            drop(runtime.spawn_blocking(|| ()));
+            Ok(runtime)
+        };
+        let ((report, started), (running, stopped)) = (mpsc::channel(), oneshot::channel());
+        // The caller is asynchronous, so it must never own the runtime, not even after a failure.
+        thread::Builder::new().name(NAME.into()).spawn(move || match start() {
+            Ok(runtime) => {
+                let _ = report.send(Ok(runtime.handle().clone()));
+                let _ = runtime.block_on(stopped);
+                runtime.shutdown_background();
+            }
+            Err(error) => drop(report.send(Err(error))),
         })?;
-        Ok(Self { handle, _running: running })
+        let handle =
+            started.recv().map_err(|_| io::Error::other("a thread could not be started"))?;
+        Ok(Self { handle: handle?, _running: running })
     }
 
     pub(crate) const fn handle(&self) -> &Handle {

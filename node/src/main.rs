@@ -18,7 +18,8 @@ fn give_back_unused_memory() {
     // of each size.
     mimalloc::option_set(mimalloc::sys::mi_option_page_max_reclaim, 16);
     // By itself, mimalloc returns free pages to the system only while the process allocates.
-    thread::spawn(|| {
+    // Without this thread the process only keeps more memory.
+    let _ = thread::Builder::new().spawn(|| {
         loop {
             thread::sleep(Duration::from_secs(30));
             mimalloc::collect(true);

@@ -1,10 +1,12 @@
 //! The async runtimes in which commands run.
 
 use std::num::NonZeroUsize;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::thread;
+use std::time::Duration;
+use std::{io, thread};
 
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
 use crate::exit::{Exit, Failure};
@@ -12,6 +14,9 @@ use crate::exit::{Exit, Failure};
 /// The most threads that a node uses unless it is configured. Its rounds never run in parallel, so
 /// further threads would mostly wake each other.
 const SERVE_THREADS_MAX: usize = 4;
+
+/// How often a runtime gives its last blocking thread work, so that the thread does not end.
+const KEEP_THREAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A command. Boxed, so that tokio's schedulers are compiled once instead of once for each command.
 type Job<'a> = Pin<Box<dyn Future<Output = Result<Exit, Failure>> + 'a>>;
@@ -44,20 +49,45 @@ fn default_threads(cores: usize) -> usize {
 }
 
 fn on_workers(builder: &mut Builder, job: Job<'_>) -> Result<Exit, Failure> {
-    builder.enable_all().build().map_err(Failure::service)?.block_on(job)
+    start(builder)?.block_on(job)
+}
+
+/// Builds a runtime that always has a thread for blocking work.
+///
+/// Without one, `spawn_blocking` panics when the system refuses a new thread. With one, the work
+/// only waits.
+fn start(builder: &mut Builder) -> Result<Runtime, Failure> {
+    let started = catch_unwind(AssertUnwindSafe(|| {
+        let runtime = builder.enable_all().thread_keep_alive(2 * KEEP_THREAD_INTERVAL).build()?;
+        drop(runtime.spawn_blocking(|| ()));
+        Ok(runtime)
+    }));
+    let runtime: Runtime =
+        started.map_err(|_| no_thread())?.map_err(|it: io::Error| Failure::service(it))?;
+    runtime.spawn(async {
+        loop {
+            tokio::time::sleep(KEEP_THREAD_INTERVAL).await;
+            let _ = tokio::task::spawn_blocking(|| ()).await;
+        }
+    });
+    Ok(runtime)
+}
+
+fn no_thread() -> Failure {
+    Failure::service("a thread could not be started; raise the limit on processes (`ulimit -u`)")
 }
 
 /// Unlike a single worker, this scheduler runs tasks in the order in which they were woken. All
 /// answers of a round are thus queued before their connection sends.
 fn on_one_thread(job: Job<'_>) -> Result<Exit, Failure> {
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(Failure::service)?;
+    let runtime = start(&mut Builder::new_current_thread())?;
     thread::scope(|scope| {
         // Dropping the sender stops the thread, also if `job` panics.
         let (_running, stopped) = oneshot::channel::<()>();
         thread::Builder::new()
             .name("quorate-serve".into())
             .spawn_scoped(scope, || runtime.block_on(stopped))
-            .map_err(Failure::service)?;
+            .map_err(|_| no_thread())?;
         runtime.handle().block_on(job)
     })
 }
@@ -69,6 +99,13 @@ mod tests {
     #[test]
     fn node_takes_half_of_the_cores_within_limits() {
         assert_eq!([1, 2, 3, 4, 8, 64].map(default_threads), [1, 1, 1, 2, 4, 4]);
+    }
+
+    #[test]
+    fn thread_that_cannot_start_is_an_error() {
+        for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
+            assert!(start(builder.thread_stack_size(usize::MAX / 4)).is_err());
+        }
     }
 
     #[test]

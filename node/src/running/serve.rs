@@ -441,7 +441,7 @@ impl ShutdownTrigger {
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
-            stdin: until_stdin_ends.then(stdin_end),
+            stdin: until_stdin_ends.then(stdin_end).transpose().map_err(Failure::service)?,
         })
     }
 
@@ -468,16 +468,16 @@ async fn ended(stdin: &mut Option<oneshot::Receiver<()>>) {
 }
 
 /// Reads standard input to its end on a detached thread.
-fn stdin_end() -> oneshot::Receiver<()> {
+fn stdin_end() -> std::io::Result<oneshot::Receiver<()>> {
     let (sender, receiver) = oneshot::channel();
-    std::thread::spawn(move || {
+    std::thread::Builder::new().spawn(move || {
         let mut input = std::io::stdin().lock();
         let mut bytes = [0; 512];
         while input.read(&mut bytes).is_ok_and(|read| read > 0) {}
         // The receiver is gone if the node has shut down for another reason.
         let _ = sender.send(());
-    });
-    receiver
+    })?;
+    Ok(receiver)
 }
 
 /// Waits for `pause`, and then for events of the node. Later calls never return once the stream has

@@ -46,8 +46,12 @@ impl Renewals {
         while !self.paths.is_empty() {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let reload = Arc::clone(&reload);
-            // An error means that the runtime shuts down.
-            self = spawn_blocking(move || self.look(owner, &*reload)).await.unwrap_or_default();
+            self = match spawn_blocking(move || self.look(owner, &*reload)).await {
+                Ok(renewals) => renewals,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                // The runtime shuts down.
+                Err(_) => return,
+            };
         }
     }
 
