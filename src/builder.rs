@@ -177,7 +177,8 @@ impl NodeBuilder {
         }
         let shards = with_verifier(self.shards.take().unwrap_or_else(builtin::shards));
         let shards = self.types.iter().fold(shards, |shards, register| register(shards));
-        let shards = cold::configure(shards, &self.config);
+        let owner = cold::DiskOwner::default();
+        let shards = cold::configure(shards, &self.config, Arc::clone(&owner));
         let (machine, shards) = shards.history_bytes(self.config.retain.history_bytes).build();
         let reports = Arc::<Reports>::default();
         // The replay of the log can already exceed the memory limit.
@@ -189,6 +190,7 @@ impl NodeBuilder {
         let staleness = self.config.limits.access_staleness_max;
         let waits = !self.config.node.open_within.is_zero();
         let opened = self.open_replicator(Box::new(machine), Some(&shards), reports).await?;
+        owner.get_or_init(|| Arc::downgrade(&opened.replicator));
         let node = Node::with_services(opened, shards, cooler, staleness)?;
         if waits {
             node.upgrade_types_if_alone().await;
@@ -330,7 +332,7 @@ impl NodeBuilder {
                 // The driver keeps its data elsewhere, as on a simulated disk.
                 config.node.durability = Durability::Memory;
             }
-            let tasks = Tasks::default();
+            let tasks = Tasks::new(&replicator, &reports);
             // Only a node with a transport must store its revocations. Any other serves no client
             // until it has replayed its log, which contains them.
             if transport.is_some() {
@@ -357,8 +359,8 @@ impl NodeBuilder {
                 &tasks,
             );
             #[cfg(all(feature = "raft", feature = "quic"))]
-            let renewer =
-                forming.map(|it| it.start(&config, &replicator, Arc::clone(&life), &reports));
+            let renewer = forming
+                .map(|it| it.start(&config, &replicator, Arc::clone(&life), &reports, &tasks));
             let replicator = ready_or_close(replicator, &*clock, config.node.open_within).await?;
             #[cfg(feature = "quic")]
             life.settle(config.node.open_within).await;

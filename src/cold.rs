@@ -3,11 +3,11 @@
 use std::io;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_replicator::Durability;
+use quorate_replicator::{Durability, Replicator};
 use quorate_shard::{ColdFile, ColdLimits, Shards, ShardsBuilder};
 use quorate_storage::{Disk as _, DiskFile, OpenMode, RealDisk};
 
@@ -18,21 +18,24 @@ use crate::problems::Reports;
 /// The name that the scratch file has in the data directory while it is being created.
 const FILE_NAME: &str = "cold.tmp";
 
-/// The scratch file does not grow into this much free space, which the log and checkpoints need.
+/// The free space that the scratch file leaves while no node runs that could tell what it needs.
 const RESERVED_BYTES: u64 = 256 << 20;
+
+/// The node that shares out the disk, once it is open.
+pub(crate) type DiskOwner = Arc<OnceLock<Weak<dyn Replicator>>>;
 
 /// The longest time between two checks of the memory limit.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Adds a scratch file to `shards` if the configuration enables cold namespaces.
-pub(crate) fn configure(shards: ShardsBuilder, config: &Config) -> ShardsBuilder {
+pub(crate) fn configure(shards: ShardsBuilder, config: &Config, owner: DiskOwner) -> ShardsBuilder {
     if !is_enabled(config) {
         return shards;
     }
     let mut limits = ColdLimits::default();
     limits.memory_bytes = config.cold.memory_bytes;
     limits.namespace_bytes_max = config.cold.namespace_bytes_max;
-    shards.cold(ScratchFile::new(&config.node.data_dir, RESERVED_BYTES), limits)
+    shards.cold(ScratchFile::new(&config.node.data_dir, owner), limits)
 }
 
 fn is_enabled(config: &Config) -> bool {
@@ -43,14 +46,25 @@ fn is_enabled(config: &Config) -> bool {
 #[derive(Debug)]
 struct ScratchFile {
     disk: RealDisk,
-    reserved_bytes: u64,
+    owner: DiskOwner,
     /// Created at the first write, because the data directory may not exist before.
     file: OnceLock<Box<dyn DiskFile>>,
 }
 
 impl ScratchFile {
-    fn new(directory: &Path, reserved_bytes: u64) -> Self {
-        Self { disk: RealDisk::pinned(directory), reserved_bytes, file: OnceLock::new() }
+    fn new(directory: &Path, owner: DiskOwner) -> Self {
+        Self { disk: RealDisk::pinned(directory), owner, file: OnceLock::new() }
+    }
+
+    /// Checks that the file may grow, without taking what the log and the checkpoints want.
+    fn check_growth(&self, growth: u64) -> io::Result<()> {
+        let node = self.owner.get().and_then(Weak::upgrade);
+        let wanted = node.map_or(RESERVED_BYTES, |node| node.metrics().space.wanted_bytes);
+        if self.disk.free_bytes().is_some_and(|free| free < wanted.saturating_add(growth)) {
+            let problem = format!("the node needs the last {wanted} free bytes of the disk");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, problem));
+        }
+        Ok(())
     }
 
     fn file(&self) -> io::Result<&dyn DiskFile> {
@@ -76,10 +90,8 @@ impl ColdFile for ScratchFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let file = self.file()?;
         let growth = (offset + bytes.len() as u64).saturating_sub(file.len()?);
-        let is_short = |free: u64| free.saturating_sub(growth) < self.reserved_bytes;
-        if growth > 0 && self.disk.free_bytes().is_some_and(is_short) {
-            let problem = format!("the disk has less than {} bytes free", self.reserved_bytes);
-            return Err(io::Error::new(io::ErrorKind::StorageFull, problem));
+        if growth > 0 {
+            self.check_growth(growth)?;
         }
         file.write_at(offset, bytes)
     }
@@ -155,12 +167,12 @@ mod tests {
     fn scratch_file_has_no_name_and_leaves_reserved_space_alone() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join(FILE_NAME), "left by a crash").unwrap();
-        let mut file = ScratchFile::new(directory.path(), 0);
+        let file = ScratchFile::new(directory.path(), DiskOwner::default());
         file.write_at(0, b"first").unwrap();
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 
-        file.reserved_bytes = u64::MAX;
-        assert_eq!(file.write_at(5, b"more").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        let beyond = file.disk.free_bytes().unwrap() - RESERVED_BYTES / 2;
+        assert_eq!(file.write_at(beyond, b"more").unwrap_err().kind(), io::ErrorKind::StorageFull);
         file.write_at(0, b"reuse").unwrap();
         let mut read = [0; 5];
         file.read_at(0, &mut read).unwrap();

@@ -25,6 +25,7 @@ use crate::life::Life;
 use crate::network::Network;
 use crate::note_file::{self, DataNote, NoteFile};
 use crate::problems::Reports;
+use crate::tasks::Tasks;
 use crate::{Config, NodeError};
 
 /// The file that records which founding of the cluster the data belongs to.
@@ -126,15 +127,16 @@ impl Forming {
         replicator: &Arc<dyn Replicator>,
         life: Arc<Life>,
         reports: &Arc<Reports>,
+        tasks: &Tasks,
     ) -> Arc<Renewer> {
         let Self { network, settings, book, .. } = self;
         let renewer = Arc::new(Renewer::new(&settings, &network, reports));
-        network.spawn(Arc::clone(&renewer).run());
+        network.spawn(tasks.guard(Arc::clone(&renewer).run()));
         let tender = Arc::new(Tender::new(settings, book, &network, replicator, life));
         network.answer_introductions(Arc::clone(&tender) as _);
         let (addresses, founding) =
             (NoteFile::new(config, ADDRESSES), DataNote::new(config, FOUNDING));
-        network.spawn(tender.run(addresses, founding, Arc::clone(reports)));
+        network.spawn(tasks.guard(tender.run(addresses, founding, Arc::clone(reports))));
         renewer
     }
 }

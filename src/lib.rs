@@ -53,21 +53,40 @@
 //!
 //! | to | use |
 //! |---|---|
-//! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`Stateless`], [`CloseReport`], [`builtin`] |
-//! | connect to a cluster | [`Client`], [`ClientConfig`], [`ClientTransport`], [`read_signing_key`], [`tls`] |
-//! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`etcd`], [`access`], [`moves`], [`ndjson`] |
-//! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
-//! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`], [`Position`], [`LogTime`] |
-//! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`], [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`], [`HistoryId`] |
-//! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`], [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`NetworkConfig`] |
-//! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ClusterConfig`], [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`], [`EtcdConfig`] |
-//! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
-//! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`NetworkStatus`], [`Health`], [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`], [`EventStream`] |
-//! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`], [`DamageMetrics`], [`Remedy`], [`Stages`], [`Histogram`], [`Measurement`] |
+//! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`Stateless`], [`CloseReport`],
+//! [`builtin`] |
+//! | connect to a cluster | [`Client`], [`ClientConfig`], [`ClientTransport`],
+//! [`read_signing_key`], [`tls`] |
+//! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`],
+//! [`etcd`], [`access`], [`moves`], [`ndjson`] |
+//! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`],
+//! [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
+//! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`],
+//! [`Position`], [`LogTime`] |
+//! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`],
+//! [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`], [`HistoryId`]
+//! |
+//! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`],
+//! [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`NetworkConfig`] |
+//! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ClusterConfig`],
+//! [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`],
+//! [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`],
+//! [`HttpTls`], [`EtcdConfig`] |
+//! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`],
+//! [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
+//! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`NetworkStatus`], [`Health`],
+//! [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`],
+//! [`EventStream`] |
+//! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`],
+//! [`DamageMetrics`], [`Remedy`], [`SpaceMetrics`], [`LogHolder`], [`Stages`], [`Histogram`],
+//! [`Measurement`] |
 //! | verify decisions | [`Proof`], [`DecidedBatch`], [`audit`], [`certificate`] |
 //! | test | [`testing`], [`Clock`], [`MonotonicClock`] |
 //! | handle any error | [`Error`], [`ErrorKind`] |
-//! | handle one error | [`NodeError`], [`ConfigError`], [`OpenError`], [`CloseError`], [`ClientError`], [`ProposeError`], [`SessionError`], [`SessionCloseError`], [`ReadError`], [`SubscribeError`], [`HandlerError`], [`WaitError`], [`AdminError`], [`NameError`], [`IdError`], [`Resource`] |
+//! | handle one error | [`NodeError`], [`ConfigError`], [`OpenError`], [`CloseError`],
+//! [`ClientError`], [`ProposeError`], [`SessionError`], [`SessionCloseError`], [`ReadError`],
+//! [`SubscribeError`], [`HandlerError`], [`WaitError`], [`AdminError`], [`NameError`], [`IdError`],
+//! [`Resource`] |
 //!
 //! # Names for driver authors
 //!
@@ -77,11 +96,17 @@
 //!
 //! | to write | use |
 //! |---|---|
-//! | a driver with an engine | [`Drivers`], [`Capabilities`], [`Capability`], [`Tolerance`], [`Membership`], [`DriverSettings`] |
-//! | a driver with its own storage | [`Driver`], [`Env`], [`Registry`], [`RegistryError`], [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
-//! | a transport | [`Transport`], [`TransportExt`], [`Transports`], [`TransportKind`], [`TransportSettings`], [`Channel`], [`Inbound`], [`PeerState`], [`SendError`] |
-//! | its snapshot transfers | [`BulkOffer`], [`BulkId`], [`BulkSource`], [`BulkSink`], [`BulkError`] |
-//! | a state machine | [`StateMachine`], [`Batch`], [`BatchFrame`], [`Outcomes`], [`Pair`], [`CheckpointPairs`], [`CheckpointReader`], [`RestoreError`], [`ApplicationHooks`], [`DatabaseHooks`] |
+//! | a driver with an engine | [`Drivers`], [`Capabilities`], [`Capability`], [`Tolerance`],
+//! [`Membership`], [`DriverSettings`] |
+//! | a driver with its own storage | [`Driver`], [`Env`], [`Registry`], [`RegistryError`],
+//! [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
+//! | a transport | [`Transport`], [`TransportExt`], [`Transports`], [`TransportKind`],
+//! [`TransportSettings`], [`Channel`], [`Inbound`], [`PeerState`], [`SendError`] |
+//! | its snapshot transfers | [`BulkOffer`], [`BulkId`], [`BulkSource`], [`BulkSink`],
+//! [`BulkError`] |
+//! | a state machine | [`StateMachine`], [`Batch`], [`BatchFrame`], [`Outcomes`], [`Pair`],
+//! [`CheckpointPairs`], [`CheckpointReader`], [`RestoreError`], [`ApplicationHooks`],
+//! [`DatabaseHooks`] |
 //! | a service or a server | [`shard`], [`Shards`], [`Authorizer`] |
 //!
 //! # Internal names
@@ -90,7 +115,9 @@
 //!
 //! | behind | names |
 //! |---|---|
-//! | the crate `quorate-backup` | [`BackupSource`], [`BackupSourceError`], [`BackupRequest`], [`BackupHead`], [`BackupGroup`], [`BackupOrigin`], [`BackupCheckpoint`], [`BackupChunk`], [`BackupPart`], [`CalendarTime`] |
+//! | the crate `quorate-backup` | [`BackupSource`], [`BackupSourceError`], [`BackupRequest`],
+//! [`BackupHead`], [`BackupGroup`], [`BackupOrigin`], [`BackupCheckpoint`], [`BackupChunk`],
+//! [`BackupPart`], [`CalendarTime`] |
 //! | [`moves`] | [`Router`], [`Route`], [`routed_barrier`] |
 //! | [`Session`] | [`Signer`], [`CallSignature`] |
 //!
@@ -127,6 +154,7 @@ mod builder;
 mod close;
 mod cold;
 mod config;
+mod disk_shortage;
 mod drivers;
 mod duration;
 mod error;

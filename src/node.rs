@@ -478,6 +478,9 @@ impl<S: ?Sized> Node<S> {
         {
             status.health = self.life.cycle.health(status.health);
         }
+        if let Some(cause) = self.problems.reports.fault.get() {
+            status.health = crate::Health::Faulted { cause: cause.clone() };
+        }
         status
     }
 
@@ -596,7 +599,7 @@ impl<S: ?Sized> Node<S> {
     /// The node first [closes its locks](Locks::close), and transfers the groups that it leads to
     /// other voters. A single node with types or a database makes a [checkpoint](Self::checkpoint)
     /// instead. Together these steps take at most two seconds. It then waits for a running call of
-    /// the state machine, and for a second for a checkpoint in progress.
+    /// the state machine, and for a second for the checkpoints that are in progress or cheap.
     ///
     /// # Errors
     ///

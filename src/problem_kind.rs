@@ -247,7 +247,8 @@ impl ProblemKind {
                  program that opens many sessions, and let it reuse or close them."
             }
             Self::DiskSpaceLow => {
-                "Enlarge the volume or delete other files. On a full disk, the node refuses writes."
+                "Enlarge the volume, or delete other files. You can also delete keys, or retain \
+                 less log. The node recovers by itself."
             }
             Self::GroupNotJoined => {
                 "Restart all nodes with the same `shard.added_groups`. Until then, changes of \

@@ -9,19 +9,16 @@
 //! The thresholds are those of the alert rules in `deploy/monitoring`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::SystemTime;
 
 use quorate_replicator::limits::SESSIONS_MAX;
-use quorate_replicator::{
-    BackupMetrics, Metrics, Problem, Remedy, Replicator, Status, Transport, Voting,
-};
+use quorate_replicator::{BackupMetrics, Metrics, Problem, Replicator, Status, Transport, Voting};
 use quorate_shard::{Shards, StateLimit};
 
+use crate::disk_shortage;
 use crate::measurement::Sources;
 use crate::problem_kind::ProblemKind;
-
-const DISK_FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// From this share of a limit on, a group is near it.
 const NEAR_PERCENT: u128 = 80;
@@ -39,6 +36,8 @@ pub(crate) struct Reports {
     /// The measurements of the schedule, and when it first reported.
     backups: Mutex<Option<(BackupMetrics, SystemTime)>>,
     pub(crate) measurements: Sources,
+    /// Why a background task has stopped the node.
+    pub(crate) fault: OnceLock<String>,
 }
 
 impl Reports {
@@ -115,7 +114,7 @@ impl Problems {
                 ))
             }),
             sessions(status),
-            disk(&metrics),
+            disk_shortage::describe(status, &metrics).map(|it| (ProblemKind::DiskSpaceLow, it)),
             open_files(),
             metrics
                 .shrink_failures
@@ -235,15 +234,6 @@ fn percent(used: u64, limit: u64) -> Option<u128> {
     (u128::from(used) * 100).checked_div(limit.into())
 }
 
-fn disk(metrics: &Metrics) -> Found {
-    if metrics.damage.remedy == Some(Remedy::RemoveSetAside) {
-        let message = "the node needs the room that the directories `damaged-N` take on its disk";
-        return Some((ProblemKind::DiskSpaceLow, message.into()));
-    }
-    let free = metrics.disk_free_bytes.filter(|free| *free < DISK_FREE_BYTES_MIN)?;
-    Some((ProblemKind::DiskSpaceLow, format!("only {} MiB are free on the disk", free >> 20)))
-}
-
 fn open_files() -> Found {
     let message = "the process cannot open a further file or connection";
     crate::open_files::are_exhausted().then(|| (ProblemKind::OpenFilesExhausted, message.into()))
@@ -302,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_added_groups_and_disk_space_become_problems() {
+    fn sessions_and_added_groups_become_problems() {
         let kind = |found: Found| found.map(|(kind, _)| kind);
         let mut status = Status::new(NodeId::new(1), "raft", Durability::Disk, Health::Ready);
         status.groups = [0, 1].map(|it| GroupStatus::new(GroupId::new(it), Role::Learner)).into();
@@ -318,10 +308,5 @@ mod tests {
         assert_eq!(added_groups(&status), None);
         status.added_groups = 1;
         assert_eq!(kind(added_groups(&status)), Some(ProblemKind::GroupNotJoined));
-
-        let mut metrics = Metrics::default();
-        assert_eq!(disk(&metrics), None);
-        metrics.disk_free_bytes = Some(5 << 20);
-        assert_eq!(disk(&metrics).unwrap().1, "only 5 MiB are free on the disk");
     }
 }

@@ -22,5 +22,5 @@ pub(crate) fn with_verifier(shards: ShardsBuilder) -> ShardsBuilder {
 ///
 /// With `cold.enabled`, the machine restores a checkpoint without holding all of it in memory.
 pub fn offline_shards(config: &Config) -> ShardsBuilder {
-    cold::configure(shards(), config)
+    cold::configure(shards(), config, cold::DiskOwner::default())
 }

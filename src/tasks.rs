@@ -1,16 +1,61 @@
 //! The background tasks of a node.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::Poll;
 
+use quorate_replicator::Replicator;
 use tokio::task::JoinSet;
 
+use crate::problems::Reports;
+
 /// Tasks that end when their node is closed or dropped.
-#[derive(Debug, Default)]
-pub(crate) struct Tasks(Mutex<JoinSet<()>>);
+#[derive(Debug)]
+pub(crate) struct Tasks {
+    running: Mutex<JoinSet<()>>,
+    replicator: Weak<dyn Replicator>,
+    reports: Arc<Reports>,
+}
 
 impl Tasks {
+    pub(crate) fn new(replicator: &Arc<dyn Replicator>, reports: &Arc<Reports>) -> Self {
+        let (replicator, reports) = (Arc::downgrade(replicator), Arc::clone(reports));
+        Self { running: Mutex::default(), replicator, reports }
+    }
+
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.lock().spawn(task);
+        self.lock().spawn(self.guard(task));
+    }
+
+    /// Makes a panic of `task` stop the node, which would otherwise seem alive without it. tokio
+    /// also panics if it cannot start a thread for blocking work.
+    pub(crate) fn guard<T: Future<Output = ()>>(
+        &self,
+        task: T,
+    ) -> impl Future<Output = ()> + use<T> {
+        let (replicator, reports) = (Weak::clone(&self.replicator), Arc::clone(&self.reports));
+        let mut task = Box::pin(task);
+        let outcome = poll_fn(move |context| {
+            match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))) {
+                Ok(poll) => poll.map(|()| None),
+                Err(panic) => {
+                    let text = panic.downcast_ref::<String>().map(String::as_str);
+                    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+                    Poll::Ready(Some(text.unwrap_or("no message").to_owned()))
+                }
+            }
+        });
+        async move {
+            let Some(message) = outcome.await else { return };
+            let cause = format!("a background task has panicked: {message}");
+            tracing::error!(target: "quorate::fault", "the node stops, because {cause}");
+            reports.fault.get_or_init(|| cause);
+            if let Some(replicator) = replicator.upgrade() {
+                // `Node::close` reports the outcome.
+                let _ = replicator.close().await;
+            }
+        }
     }
 
     pub(crate) fn stop(&self) {
@@ -19,6 +64,28 @@ impl Tasks {
 
     fn lock(&self) -> MutexGuard<'_, JoinSet<()>> {
         // Every update is a single step, so poisoning is harmless.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(all(test, feature = "hosted"))]
+mod tests {
+    use quorate_replicator::{Durability, Health};
+
+    use super::*;
+    use crate::{Config, Node};
+
+    #[tokio::test]
+    async fn panic_of_a_task_stops_the_node() {
+        let mut config = Config::default();
+        config.node.durability = Durability::Memory;
+        let (node, reports) = (Node::open(config).await.unwrap(), Arc::default());
+        let tasks = Tasks::new(node.replicator(), &reports);
+        tasks.guard(async {}).await;
+        assert_eq!(node.status().health, Health::Ready);
+
+        tasks.guard(async { panic!("no thread") }).await;
+        assert_eq!(node.status().health, Health::Closed);
+        assert!(reports.fault.get().unwrap().ends_with("no thread"));
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod compaction;
 pub(crate) mod exports;
 pub(crate) mod local_metadata;
 pub(crate) mod recovered;
+pub(crate) mod space;
 mod worth;
 
 use bytes::Bytes;

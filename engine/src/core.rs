@@ -32,6 +32,7 @@ mod open;
 mod queries;
 mod reports;
 mod requests;
+mod space;
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Deliver, Demand, Input, Now, Placed};

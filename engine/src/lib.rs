@@ -49,6 +49,7 @@ mod time;
 pub use backup::{BackupReader, Cut, MomentFilter, chunk_entries, chunk_pairs, entry_log_time};
 pub use calls::responders::{Answer, Responders};
 pub use checkpoints::recovered::RecoveredCheckpoint;
+pub use checkpoints::space::{SpaceClaim, Urgency};
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
 pub use core::HostCore;
 #[doc(hidden)]

@@ -547,6 +547,13 @@ impl GroupState {
         msgpack::encode(&metadata)
     }
 
+    /// Returns whether a node that is short of disk space still takes a frame.
+    #[cold]
+    pub(crate) fn is_essential(&self, frame: &Frame) -> bool {
+        frame.role() != FrameRole::Mutation
+            || catch_panic(|| self.machine.is_essential(frame)).unwrap_or(false)
+    }
+
     /// Returns why a frame would be refused if it were decided next. Returns `None` for an already
     /// decided frame, which is not validated again. All members support the version `agreed`.
     pub(crate) fn refusal(&self, frame: &Frame, agreed: ProtocolVersion) -> Option<String> {

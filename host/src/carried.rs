@@ -1,5 +1,5 @@
-//! Carries the changes of a rejected checkpoint over to the next one. Checkpoints are incremental,
-//! so the next one would otherwise lack them.
+//! Carries the changes of a checkpoint that is not stored over to the next one. Checkpoints are
+//! incremental, so the next one would otherwise lack them.
 
 use std::collections::BTreeMap;
 

@@ -16,6 +16,7 @@ use quorate_replicator::{
 use quorate_storage::{Group, Index, LogReader, Seal, Seq};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use crate::room::Sample;
 use crate::snapshots::SnapshotReport;
 use crate::waiters::{
     AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber, Timed,
@@ -39,6 +40,8 @@ pub(crate) enum Command {
     MaintainLog(BTreeMap<Group, Index>),
     /// A log read for the group with this index has hit an unreadable entry.
     FetchDamaged(usize, Fetch),
+    /// The room on the disk has changed.
+    Measured(Sample),
     /// The runtime's time has reached the thread's next deadline.
     Tick,
     Close,
@@ -95,6 +98,7 @@ pub(crate) enum ForGroup {
     ExportFailed(String),
     /// The checkpoint cannot be read back, for this reason.
     CheckpointRejected(String),
+    CheckpointSuperseded,
     /// The newest checkpoint and the log, for a core that rewinds.
     Rewind(Result<Option<Box<RecoveredCheckpoint>>, String>, Group, LogReader),
     Compare(Duration, oneshot::Sender<AdminAnswer>),

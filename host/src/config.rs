@@ -57,7 +57,7 @@ pub struct HostConfig {
     /// How much log to keep for subscribers.
     pub retain: Retain,
     /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
-    /// and refuses writes once the disk is full.
+    /// and refuses writes. The log that it keeps for peers and backups yields in either case.
     pub trim_on_low_space: bool,
     /// How far the log time of another proposer's batch may run ahead of this node's estimate.
     pub log_time_drift_max: Duration,
@@ -72,7 +72,7 @@ pub struct HostConfig {
     /// Overrides the disk of a durable node, for example to inject faults or count writes. With
     /// `None`, the files are in the node's data directory.
     pub disk: Option<Arc<dyn Disk>>,
-    /// Whether `disk` is in memory, never blocks or fills, and ends with the transport's network.
+    /// Whether `disk` is in memory, never blocks, and ends with the transport's network.
     /// A durable node needs this to run in lockstep with a test.
     #[doc(hidden)]
     pub is_disk_simulated: bool,

@@ -244,29 +244,14 @@ impl LogSide {
     pub(crate) fn is_full(&self) -> bool {
         match self {
             Self::Thread(thread) => thread.health() == Health::Full,
-            Self::Inline(_) | Self::Stepped(_) => false,
+            Self::Stepped(stepped) => stepped.log.health() == Health::Full,
+            Self::Inline(_) => false,
         }
     }
 
     /// See [`LogThread::lacks_descriptors`].
     pub(crate) fn lacks_descriptors(&self) -> bool {
         matches!(self, Self::Thread(thread) if thread.lacks_descriptors())
-    }
-
-    /// See [`LogThread::take_low_space`].
-    pub(crate) fn take_low_space(&self) -> bool {
-        match self {
-            Self::Thread(thread) => thread.take_low_space(),
-            Self::Inline(_) | Self::Stepped(_) => false,
-        }
-    }
-
-    /// See [`LogThread::take_free_bytes`].
-    pub(crate) fn take_free_bytes(&self) -> Option<u64> {
-        match self {
-            Self::Thread(thread) => thread.take_free_bytes(),
-            Self::Inline(_) | Self::Stepped(_) => None,
-        }
     }
 
     /// See [`LogThread::maintain`].
@@ -293,7 +278,7 @@ impl LogSide {
     ) -> Result<(), LogError> {
         match self {
             Self::Thread(thread) => thread.submit(group, writes),
-            Self::Stepped(stepped) => stepped.log.submit(group, writes),
+            Self::Stepped(stepped) => stepped.submit(group, writes),
             Self::Inline(log) => {
                 // Readers must not find entries that are gone.
                 let removes = writes.iter().any(|(_, _, record)| {

@@ -88,6 +88,7 @@ impl GroupSlot {
                 core.request_confirmation(deadline, responder, effects)
             }
             ForGroup::CheckpointRejected(problem) => core.checkpoint_rejected(problem),
+            ForGroup::CheckpointSuperseded => core.checkpoint_superseded(),
             ForGroup::Rewind(Ok(checkpoint), group, log) => {
                 let read = move |range| match log.read(group, range, READ_BYTES) {
                     Ok(entries) => Ok(entries.into_iter().map(|(entry, _)| entry).collect()),

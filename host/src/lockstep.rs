@@ -7,13 +7,16 @@
 use std::time::Duration;
 
 use quorate_replicator::{Durability, Env};
-use quorate_storage::{Group, Log, LogError, Seq};
+use quorate_storage::{Group, Health, Log, LogError, LogFeed, LogQueue, Record, Seq};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::HostConfig;
 
 /// How long a flush takes. A crash in this time loses the writes.
 const FLUSH_TIME: Duration = Duration::from_millis(1);
+
+/// How long writes that do not fit wait for their next attempt.
+const FULL_RETRY: Duration = Duration::from_millis(100);
 
 /// Returns the seed of the node, if it can run in lockstep.
 ///
@@ -31,29 +34,66 @@ pub(crate) fn seed(config: &HostConfig, env: &Env, runtime: &Handle) -> Option<u
 pub(crate) struct SteppedLog {
     pub(crate) log: Log,
     flush_at: Option<Duration>,
+    /// On a full disk, writes take the way that they take in a thread, where trims go first.
+    queue: LogQueue,
+    feed: LogFeed,
+    /// Whether some writes wait for space.
+    is_blocked: bool,
 }
 
 impl SteppedLog {
-    pub(crate) const fn new(log: Log) -> Self {
-        Self { log, flush_at: None }
+    pub(crate) fn new(log: Log) -> Self {
+        let (queue, feed) = (LogQueue::new(&log), LogFeed::default());
+        Self { log, flush_at: None, queue, feed, is_blocked: false }
+    }
+
+    pub(crate) fn submit(
+        &mut self,
+        group: Group,
+        writes: Vec<(Seq, bool, Record)>,
+    ) -> Result<(), LogError> {
+        if !self.is_blocked && self.log.health() != Health::Full {
+            return self.log.submit(group, writes);
+        }
+        self.feed.note(&self.log, &mut self.queue);
+        self.queue.submit(group, writes)?;
+        self.feed()
+    }
+
+    fn feed(&mut self) -> Result<(), LogError> {
+        self.feed.take(&mut self.queue);
+        self.is_blocked = !self.feed.feed(&mut self.log)?;
+        Ok(())
     }
 
     /// Starts a flush if the log needs one, and returns when it ends.
     pub(crate) fn schedule(&mut self, now: Duration) -> Option<Duration> {
-        self.log.wants_commit().then(|| *self.flush_at.get_or_insert(now + FLUSH_TIME))
+        if self.log.wants_commit() || self.is_blocked {
+            let time = if self.is_blocked { FULL_RETRY } else { FLUSH_TIME };
+            self.flush_at.get_or_insert(now + time);
+        }
+        self.flush_at
     }
 
     /// Makes a flush due, and with it the maintenance of the log.
     pub(crate) fn maintain(&mut self, now: Duration) {
-        self.flush_at.get_or_insert(now);
+        self.flush_at.get_or_insert(now + FLUSH_TIME);
     }
 
     /// Ends the flush if it is due, and returns the writes that have become durable.
     pub(crate) fn flush(&mut self, now: Duration) -> Result<Vec<(Group, Seq)>, LogError> {
         let mut durable = Vec::new();
         if self.flush_at.take_if(|at| *at <= now).is_some() {
-            while self.log.wants_commit() {
-                durable.extend(self.log.commit()?);
+            self.feed()?;
+            while self.log.has_pending() {
+                match self.log.commit() {
+                    Ok(flushed) => durable.extend(flushed),
+                    Err(LogError::Full) => {
+                        self.is_blocked = true;
+                        break;
+                    }
+                    Err(error) => return Err(error),
+                }
             }
             while self.log.maintain()? {}
         }

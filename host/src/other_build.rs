@@ -39,12 +39,13 @@ impl Replay {
 }
 
 /// Records this build. If a node that `is_alone` replays a command of another, this first copies
-/// the directory, and returns the message for the operator.
+/// the directory, and returns the message for the operator. The copy leaves `kept_free` bytes.
 pub(crate) fn check(
     directory: &DataDir,
     path: &Path,
     replays: &[Replay],
     is_alone: bool,
+    kept_free: u64,
 ) -> Option<String> {
     let stored = fs::read_to_string(path.join(RECORD));
     // Releases without the record have replayed the commands of other builds at every upgrade.
@@ -56,7 +57,7 @@ pub(crate) fn check(
     let is_foreign =
         |(replay, end): (&Replay, &Index)| replay.first_command.is_some_and(|it| it <= *end);
     let message = (is_alone && !is_first && replays.iter().zip(&ends).any(is_foreign)).then(|| {
-        let kept = match copy(directory, path, replays.iter().map(|it| it.last).sum()) {
+        let kept = match copy(directory, path, replays.iter().map(|it| it.last).sum(), kept_free) {
             Ok(copy) => format!("the data from before is in {}", copy.display()),
             Err(error) => format!("the data from before could not be copied: {error}"),
         };
@@ -78,7 +79,7 @@ pub(crate) fn check(
 
 /// Makes a copy of logs with `entries` in all, unless it exists. Earlier copies stay, because each
 /// may be the only one that its program can open.
-fn copy(directory: &DataDir, path: &Path, entries: Index) -> io::Result<PathBuf> {
+fn copy(directory: &DataDir, path: &Path, entries: Index, kept_free: u64) -> io::Result<PathBuf> {
     let copy = path.join(format!("{COPY}{entries}"));
     let disk = RealDisk::new(&copy);
     if matches!(DataDir::peek(&disk), Ok(Some(_))) {
@@ -88,8 +89,8 @@ fn copy(directory: &DataDir, path: &Path, entries: Index) -> io::Result<PathBuf>
         fs::remove_dir_all(&copy)?;
     }
     let bytes = directory.bytes().map_err(io::Error::other)?;
-    if directory.root().free_bytes().is_some_and(|free| free / 2 < bytes) {
-        return Err(io::Error::other("it would take more than half of the free space"));
+    if directory.root().free_bytes().is_some_and(|free| free < bytes.saturating_add(kept_free)) {
+        return Err(io::Error::other("it would take the free space that the node needs"));
     }
     // With the record, the copy is guarded too, once it has taken the place of the directory.
     let record = fs::read(path.join(RECORD)).unwrap_or_default();

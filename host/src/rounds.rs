@@ -4,8 +4,10 @@
 //! A round never waits for the network, and waits for the disk only to handle a mistake of the
 //! application. The inbox decides which thread runs a round.
 
+mod closing;
 mod commands;
 mod damaged_log;
+mod disk_space;
 mod effects;
 mod peers;
 mod shutdown;
@@ -19,7 +21,6 @@ use quorate_replicator::{Clock, NodeId};
 
 use crate::added_groups::AddedGroups;
 use crate::appliers::Appliers;
-use crate::checkpoint_room::CheckpointRoom;
 use crate::command::{Command, ForGroup};
 use crate::evidence::EvidenceLog;
 use crate::files::{Files, LogSide};
@@ -30,7 +31,7 @@ use crate::meter::Meter;
 use crate::network::Network;
 use crate::notes::Notes;
 use crate::peer_reports::PeerReports;
-use crate::reclaim::Reclaimer;
+use crate::room::Room;
 use crate::runtime_time::RuntimeTime;
 use crate::schedule::Schedule;
 use crate::shared::Shared;
@@ -38,8 +39,8 @@ use crate::spreads::{Groups, Spreads};
 use crate::watchdog::Watchdog;
 use crate::workers::{CheckpointWork, CloseDeadline, FetchJob, Worker};
 
-/// How often to check whether a full disk has free space again.
-const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often to check whether the log takes writes again.
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The cores of a node, and everything that their effects need.
 #[derive(Debug)]
@@ -78,12 +79,12 @@ pub(crate) struct Rounds {
     /// The groups that this node should not lead, as last reported to the cores.
     pub(crate) unfit_to_lead: BTreeSet<usize>,
     pub(crate) links: SharedLinks,
-    /// `None` if retained log must stay even on a full disk.
-    pub(crate) reclaimer: Option<Reclaimer>,
-    /// `None` if no state raises the log between its checkpoints.
-    pub(crate) room: Option<CheckpointRoom>,
+    /// `None` with durability in memory.
+    pub(crate) room: Option<Room>,
     pub(crate) evidence: EvidenceLog,
     pub(crate) meter: Meter,
+    /// The groups whose closing checkpoint is being taken in a job.
+    pub(crate) closing_jobs: BTreeSet<usize>,
     /// Set by the last round: `Ok` if the node was closed, or the cause of a panic.
     pub(crate) ended: Option<Result<(), String>>,
 }
@@ -120,7 +121,7 @@ impl Rounds {
         if !self.postponed.is_empty() {
             self.retry_fetches(now);
         }
-        self.check_disk_space();
+        self.check_disk_space(now);
         self.check_peers(now);
         self.schedule.wake_expired(now);
         let mut answers = 0;
@@ -163,6 +164,7 @@ impl Rounds {
             reports,
             jobs,
             fetch,
+            self.room.as_ref().and_then(|room| room.wake_at(self.full)),
         ]
         .into_iter()
         .flatten()
@@ -174,11 +176,9 @@ impl Rounds {
             }
             None => wake.map(|at| at.saturating_sub(now)),
         };
-        // Poll, because nothing reports when space becomes available.
+        // Real time passes for a real disk, also while a test has paused the clock.
         if self.full || !self.backlog.is_empty() {
-            return Some(
-                wake.map_or(DISK_FULL_POLL_INTERVAL, |wake| wake.min(DISK_FULL_POLL_INTERVAL)),
-            );
+            return Some(wake.map_or(BACKLOG_POLL_INTERVAL, |it| it.min(BACKLOG_POLL_INTERVAL)));
         }
         wake
     }
@@ -264,44 +264,6 @@ impl Rounds {
                 }
             }
             Err(error) => self.handle(now, Command::LogFailed(error.to_string())),
-        }
-    }
-
-    /// Reports changes of disk space to the cores, reclaims log if needed, and retries the backlog.
-    fn check_disk_space(&mut self) {
-        let full = self.backlog.is_disk_full() || self.files.log.is_full();
-        let lacks_descriptors = full && self.files.log.lacks_descriptors();
-        if full || self.full {
-            let mut status_cache = self.shared.status_cache();
-            (status_cache.full, status_cache.lacks_descriptors) = (full, lacks_descriptors);
-        }
-        if full != self.full {
-            self.full = full;
-            self.schedule.wake_all();
-            for slot in &mut self.groups {
-                slot.core.storage_full(full, &mut slot.effects);
-            }
-        }
-        if let Some(room) = &mut self.room
-            && let Some(free) = self.files.log.take_free_bytes()
-        {
-            let needs = self.groups.iter().map(|slot| slot.core.checkpoint_room());
-            let is_tight = room.check(free, needs.fold(0, u64::saturating_add));
-            self.groups.iter_mut().for_each(|slot| slot.core.set_space_tight(is_tight));
-        }
-        if let Some(reclaimer) = &mut self.reclaimer
-            && reclaimer.attempt(self.files.log.take_low_space(), full && !lacks_descriptors)
-        {
-            self.schedule.wake_all();
-            let needs_log = self.shared.status_cache().needs_log.clone();
-            for (group, slot) in self.groups.iter_mut().enumerate() {
-                if !needs_log.contains(&group) {
-                    slot.core.reclaim_log();
-                }
-            }
-        }
-        if let Err(cause) = self.write() {
-            self.fail_all(&cause);
         }
     }
 

@@ -112,7 +112,9 @@ impl PendingIo {
             ForGroup::Durable(durable) => self.flush = self.flush.filter(|seq| seq > durable),
             ForGroup::Fetched(..) => self.fetches -= 1,
             ForGroup::JobFinished(_) => self.job = false,
-            ForGroup::Checkpointed(..) | ForGroup::CheckpointRejected(_) => self.checkpoint = false,
+            ForGroup::Checkpointed(..)
+            | ForGroup::CheckpointRejected(_)
+            | ForGroup::CheckpointSuperseded => self.checkpoint = false,
             ForGroup::Sealed(..) => self.seal = false,
             // A snapshot replaces a checkpoint that still waits for disk space.
             ForGroup::Installed(_) => (self.install, self.checkpoint) = (false, false),

@@ -1,7 +1,7 @@
 //! State that rounds publish to other threads.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -31,6 +31,8 @@ pub(crate) struct Shared {
     pub(crate) closed: watch::Sender<Option<Result<(), String>>>,
     /// The number of backups that still have to read log.
     pub(crate) log_holds: AtomicUsize,
+    /// Whether the room needs the number of pages of each new checkpoint.
+    pub(crate) counts_pages: AtomicBool,
     status_cache: Mutex<StatusCache>,
     checkpoint_query: Mutex<CheckpointQuery>,
 }
@@ -97,6 +99,7 @@ impl Shared {
             closing: watch::Sender::new(false),
             closed: watch::Sender::new(None),
             log_holds: AtomicUsize::new(0),
+            counts_pages: AtomicBool::new(false),
             status_cache: Mutex::new(status_cache),
             checkpoint_query: Mutex::default(),
         }

@@ -38,7 +38,7 @@ mod writer;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -90,6 +90,11 @@ impl Snapshots {
     /// the next install.
     pub(crate) fn lacks_room(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.shared.lacks_room)
+    }
+
+    /// Returns a number that rises to the free space that a refused snapshot lacks.
+    pub(crate) fn lacking_bytes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.shared.lacking_bytes)
     }
 
     /// Sends the checkpoint at `index` to a node, with `head` as a note for the receiver's engine.

@@ -17,7 +17,6 @@ use tokio::runtime::Handle;
 use crate::added_groups::AddedGroups;
 use crate::appliers::Appliers;
 use crate::backup::Backups;
-use crate::checkpoint_room::CheckpointRoom;
 use crate::command::{Command, ForGroup};
 use crate::damage::marker;
 use crate::damage::quorum_query::Answerer;
@@ -36,7 +35,7 @@ use crate::notes::Notes;
 use crate::other_build::{self, Replay};
 use crate::peer_reports::PeerReports;
 use crate::placement::Placement;
-use crate::reclaim::Reclaimer;
+use crate::room::Room;
 use crate::rounds::Rounds;
 use crate::routing::Routing;
 use crate::runtime_time::RuntimeTime;
@@ -152,15 +151,12 @@ pub(crate) fn start(
         dropped_fields::check(&mut slots, &*opened.directory.root())?;
     }
     let is_alone = slots.iter().all(|slot| slot.core.is_alone());
-    let reapplied = (has_types && env.durability == Durability::Disk && config.disk.is_none())
-        .then(|| other_build::check(&opened.directory, &env.data_dir, &replays, is_alone));
     let now = env.clock.now();
     let statuses: Vec<_> = slots.iter().map(|slot| slot.core.status()).collect();
     if let Some(transport) = &env.transport {
         forget_former_peers(&**transport, &statuses);
     }
     let shared = Arc::new(Shared::new(Arc::clone(&inbox), statuses, config.groups));
-    shared.status_cache().metrics.commands_reapplied = reapplied.flatten();
     let keep = dropped_fields::keeper(&opened.directory, Arc::clone(&shared));
     let thread_failed = |error: io::Error| OpenError::Driver {
         driver: driver.name().into(),
@@ -177,7 +173,33 @@ pub(crate) fn start(
         Arc::new(snapshots)
     });
     let (disk, identity) = (opened.directory.disk(), opened.directory.identity().clone());
-    let scrub = (env.durability == Durability::Disk).then(|| {
+    let (mut room, survey) = (env.durability == Durability::Disk)
+        .then(|| {
+            let lacking = snapshots.as_ref().map(|it| it.lacking_bytes()).unwrap_or_default();
+            Room::new(
+                config,
+                Arc::clone(&disk),
+                opened.log.space(),
+                &stores,
+                has_databases,
+                lacking,
+            )
+        })
+        .unzip();
+    if let Some(room) = &mut room {
+        // The log must know its limit before it makes a spare.
+        let claims = slots.iter_mut().map(|slot| slot.core.space_claim(now));
+        let space = room.decide(now, claims, &BTreeSet::new(), false);
+        shared.status_cache().metrics.space = space;
+        room.expire();
+        if has_types && config.disk.is_none() {
+            let (directory, kept_free) = (&opened.directory, room.needed_free_bytes());
+            let message =
+                other_build::check(directory, &env.data_dir, &replays, is_alone, kept_free);
+            shared.status_cache().metrics.commands_reapplied = message;
+        }
+    }
+    let scrub = survey.map(|survey| {
         let (directory, shared) = (&opened.directory, Arc::clone(&shared));
         let scrubber = Scrubber::new(directory, reader.clone(), stores.clone());
         let sources = Sources {
@@ -188,7 +210,7 @@ pub(crate) fn start(
             lacks_room: snapshots.as_ref().map(|it| it.lacks_room()).unwrap_or_default(),
         };
         let (transport, interval) = (env.transport.clone(), config.scrub_interval);
-        let scrub = Scrub::new(scrubber, directory, shared, transport, sources, interval);
+        let scrub = Scrub::new(scrubber, directory, shared, transport, sources, survey, interval);
         Scrubbing::start(runtime.clone(), scrub, now)
     });
     let scrub = scrub.transpose().map_err(thread_failed)?;
@@ -249,11 +271,10 @@ pub(crate) fn start(
         full: false,
         links: SharedLinks::default(),
         unfit_to_lead: BTreeSet::new(),
-        reclaimer: config.trim_on_low_space.then(Reclaimer::default),
-        room: (config.checkpoint_log_bytes_max > config.checkpoint.log_bytes)
-            .then(|| CheckpointRoom::new(config.checkpoint.log_bytes)),
+        room,
         evidence: EvidenceLog::default(),
         meter: Meter::new(Arc::clone(&shared), Arc::clone(&env.clock)),
+        closing_jobs: BTreeSet::new(),
         ended: None,
     };
     if inbox.is_lockstep() {

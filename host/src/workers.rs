@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fmt::{self, Debug, Display};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -46,6 +47,10 @@ pub(crate) struct CloseDeadline(Arc<OnceLock<Instant>>);
 impl CloseDeadline {
     pub(crate) fn start(&self) {
         self.0.get_or_init(|| Instant::now() + CLOSE_GRACE);
+    }
+
+    fn has_started(&self) -> bool {
+        self.0.get().is_some()
     }
 
     fn has_passed(&self) -> bool {
@@ -110,6 +115,14 @@ pub(crate) enum CheckpointWork {
     Seal(usize, Index),
     /// Replace the newest checkpoint with a staged snapshot.
     Install(usize, Index),
+    /// Revoke the pins on older checkpoints.
+    RevokePins(usize),
+    /// Carry the changes of a checkpoint that waits for space over to the next one.
+    Supersede(usize),
+    /// Count the pages of all checkpoints.
+    CountPages,
+    /// Try the waiting checkpoints again. A thread does that by itself.
+    Retry,
 }
 
 /// See [`DataDir::checkpoint_keeper`](quorate_storage::DataDir::checkpoint_keeper).
@@ -155,7 +168,7 @@ struct Checkpoints {
     /// Checkpoints that wait for disk space or have met damage, by group. These groups keep running
     /// but cannot trim their logs. Later jobs are not blocked, because they may free space.
     waiting: BTreeMap<usize, CheckpointWrite>,
-    /// The changes of rejected checkpoints, by group.
+    /// The changes of rejected and superseded checkpoints, by group.
     carried: BTreeMap<usize, Carried>,
     keep: Keep,
     /// The groups whose newest checkpoint must still be copied.
@@ -203,9 +216,7 @@ impl Checkpoints {
                 Ok(job) => self.take(job),
                 Err(RecvTimeoutError::Timeout) => {
                     if full.as_ref().is_none_or(|full| full.should_retry(self.free_bytes())) {
-                        for (group, write) in std::mem::take(&mut self.waiting) {
-                            self.store(group, write);
-                        }
+                        self.take(CheckpointWork::Retry);
                         full = Some(DiskFullBackoff::again(full, self.free_bytes()));
                     }
                     check_at = Instant::now() + DISK_FULL_RETRY;
@@ -257,6 +268,21 @@ impl Checkpoints {
                 // The peers get their snapshots from other nodes.
                 let sealed = if self.stores[group].damage().is_some() { Ok(None) } else { sealed };
                 self.report(group, ForGroup::Sealed(index, sealed));
+            }
+            CheckpointWork::RevokePins(group) => self.stores[group].revoke_older_pins(),
+            CheckpointWork::Supersede(group) => {
+                if let Some(write) = self.waiting.remove(&group) {
+                    self.carried.entry(group).or_default().add(write);
+                    self.report(group, ForGroup::CheckpointSuperseded);
+                }
+            }
+            CheckpointWork::CountPages => {
+                (0..self.stores.len()).for_each(|it| self.count_pages(it))
+            }
+            CheckpointWork::Retry => {
+                for (group, write) in std::mem::take(&mut self.waiting) {
+                    self.store(group, write);
+                }
             }
             CheckpointWork::Keep(group) => {
                 self.unkept.insert(group);
@@ -325,10 +351,18 @@ impl Checkpoints {
         match stored {
             Ok(false) => drop(self.waiting.insert(group, write)),
             Ok(true) => {
+                self.count_pages(group);
                 self.report(group, ForGroup::Checkpointed(index, Ok(())));
                 self.shrink(group);
             }
             Err(cause) => self.report(group, ForGroup::Checkpointed(index, Err(cause))),
+        }
+    }
+
+    fn count_pages(&self, group: usize) {
+        if self.shared.counts_pages.load(Ordering::Relaxed) && !self.deadline.has_started() {
+            // The store records a failure. The scrub or the next checkpoint reports it.
+            let _ = self.stores[group].count_pages();
         }
     }
 

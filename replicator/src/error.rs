@@ -52,8 +52,8 @@ pub enum ProposeError {
     /// The disk is too full for new frames. Voting, reads and compaction continue.
     #[error(
         "the disk of this node is full, or it has too many open files; if this lasts, enlarge the \
-         volume, delete files outside the data directory or raise the limit, as its status says, \
-         and the node recovers by itself"
+         volume, delete keys or files outside the data directory, or raise the limit, as its \
+         status says, and the node recovers by itself"
     )]
     StorageFull,
     /// The payload, or the list of frames, is larger than allowed.

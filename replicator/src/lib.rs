@@ -122,7 +122,8 @@ pub use machine::{
 };
 pub use member::{Member, MemberChange, MemberRole};
 pub use metrics::{
-    BackupMetrics, DamageMetrics, GroupMetrics, Metrics, PeerMetrics, Remedy, Stages,
+    BackupMetrics, DamageMetrics, GroupMetrics, LogHolder, Metrics, PeerMetrics, Remedy,
+    SpaceMetrics, Stages,
 };
 pub use moved::Moved;
 pub use pair::Pair;

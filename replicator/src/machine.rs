@@ -250,6 +250,15 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
         Ok(())
     }
 
+    /// Returns whether a node that is short of disk space should still take a frame, because it
+    /// only deletes data, or keeps a lock or a lease alive. The default returns `false`.
+    ///
+    /// An essential frame must not enlarge the state. The result changes no decision.
+    fn is_essential(&self, frame: &Frame) -> bool {
+        let _ = frame;
+        false
+    }
+
     /// Returns the access rules of the built-in store. Only a wrapper implements this.
     ///
     /// With `None`, the node does not refuse revoked keys, and lets every client do everything

@@ -32,6 +32,8 @@ pub struct Metrics {
     pub log_bytes: u64,
     /// The free space on the disk of the data directory, if known.
     pub disk_free_bytes: Option<u64>,
+    /// How the node shares out its disk.
+    pub space: SpaceMetrics,
     /// Snapshots that reached a peer.
     pub snapshots_sent: u64,
     /// Snapshots that did not reach a peer.
@@ -55,6 +57,38 @@ pub struct Metrics {
     pub backups: Option<BackupMetrics>,
     /// The damage that the node has found in its data directory.
     pub damage: DamageMetrics,
+}
+
+/// How a node shares out its disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SpaceMetrics {
+    /// The space that the checkpoint files take.
+    pub checkpoint_bytes: u64,
+    /// The free space that the node keeps for its next checkpoints.
+    pub reserved_bytes: u64,
+    /// The space that the node lacks. While this is not 0, it refuses ordinary writes.
+    pub missing_bytes: u64,
+    /// The free space that other files should leave, so that the log has its usual room, too.
+    pub wanted_bytes: u64,
+    /// What the oldest log was kept for, if space was short in the last ten minutes.
+    pub log_holder: Option<LogHolder>,
+}
+
+/// What a part of the log is kept for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LogHolder {
+    /// No stored checkpoint covers it yet.
+    NextCheckpoint,
+    /// It must rebuild a damaged checkpoint.
+    DamagedCheckpoint,
+    /// The configuration retains it for subscribers.
+    Retention,
+    /// A backup has yet to read it.
+    Backup,
+    /// A peer lags, or catches up after a snapshot.
+    Peer,
 }
 
 /// The damage to the files of a node. A *scrub* reads all of them in the background.

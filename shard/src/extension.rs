@@ -90,6 +90,13 @@ pub trait Extension: fmt::Debug + Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a node that is short of disk space should still take an operation; see
+    /// [`StateMachine::is_essential`](quorate_replicator::StateMachine::is_essential).
+    fn is_essential(&self, kind: u16, body: &[u8]) -> bool {
+        let _ = (kind, body);
+        false
+    }
+
     /// Returns the estimates of an extension whose work can be slow.
     #[doc(hidden)]
     fn effort(&self) -> Option<&dyn Effort> {

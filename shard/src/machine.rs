@@ -533,6 +533,15 @@ impl StateMachine for ShardMachine {
         admission::check(&self.extensions.types.0, &self.core.types.group, operation, protocol)
     }
 
+    fn is_essential(&self, frame: &Frame) -> bool {
+        let operation = access::operation_of(&frame.payload);
+        match self.extensions.of_op(operation) {
+            Ok((extension, kind, body)) => extension.is_essential(kind, body),
+            // A full disk must not keep an operator from revoking a stolen key.
+            Err(_) => is_removal(operation) || access::is_change(operation),
+        }
+    }
+
     fn application(&mut self) -> Option<&mut dyn Application> {
         if self.extensions.types.0.is_empty() { None } else { Some(self) }
     }

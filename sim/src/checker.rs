@@ -210,6 +210,10 @@ impl StateMachine for CheckedMachine {
         self.machine.validate(frame)
     }
 
+    fn is_essential(&self, frame: &Frame) -> bool {
+        self.machine.is_essential(frame)
+    }
+
     /// The simulated clients cannot encode a refused command again.
     fn admits(&self, _: &Frame, _: u8) -> Result<(), String> {
         Ok(())

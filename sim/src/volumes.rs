@@ -111,7 +111,7 @@ fn run(
         let sizes: &[_] = if driver == Driver::Raft { &[3] } else { &[4] };
         let mut cluster = Cluster::draw_among(driver, sizes, &[1, 1, 2, 3], seed, trace);
         let case = Case::of(driver, seed);
-        let state_bytes = cluster.rng.u64(64 << 10..256 << 10);
+        let state_bytes = cluster.rng.u64(48 << 10..192 << 10);
         let volume = configure(&mut cluster, case, state_bytes);
         for id in &cluster.ids {
             let disk = cluster.disks.entry(*id).insert_entry(SimDisk::new(seed));
@@ -132,8 +132,10 @@ fn run(
 /// Returns the size of each volume.
 fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
     (cluster.has_databases, cluster.is_idle) = (false, true);
+    cluster.raft.append_bytes_max /= 512;
+    cluster.limits.changes_bytes_max /= 512;
     let Cluster { host, rng, .. } = cluster;
-    host.log.segment_bytes = SEGMENT_BYTES;
+    (host.log.segment_bytes, host.log.pinned_bytes_max) = (SEGMENT_BYTES, 64 * SEGMENT_BYTES);
     host.checkpoint.log_bytes = 4 * SEGMENT_BYTES;
     host.checkpoint_log_bytes_max = 32 * SEGMENT_BYTES;
     // A large state leaves out the timed checkpoints.
@@ -168,7 +170,7 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
     let mut disturbed = Vec::new();
     match case {
         Case::SmallWrites => writer.overwrite_with_power_cuts(3 * volume / 2).await?,
-        Case::AmpleSpace => writer.overwrite(3 << 20).await?,
+        Case::AmpleSpace => writer.overwrite(40 * SEGMENT_BYTES).await?,
         Case::StuckPeer | Case::SlowPeer => {
             let peer = writer.cluster.any_running();
             writer.cluster.crash(peer).await;
@@ -206,21 +208,29 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
         Case::OtherProgram => {
             disturbed.clone_from(&writer.cluster.ids);
             disturbed.iter().for_each(|id| fill(&writer.cluster.disks[id], 0));
-            writer.write_until_refused(volume, true).await?;
+            writer.try_to_overwrite(volume).await;
         }
     }
-    recover(writer, &disturbed, volume).await
+    recover(writer, &disturbed).await
 }
 
 /// Removes the files of the other program from the `disturbed` nodes, and checks all nodes.
-async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId], volume: u64) -> Checked {
+async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId]) -> Checked {
     for id in disturbed {
-        writer.cluster.disks[id].remove(OTHER_FILE).expect("the file exists");
+        let disk = &writer.cluster.disks[id];
+        disk.remove(OTHER_FILE).and_then(|()| disk.sync_dir("")).expect("the file exists");
+        // A group with types stops if it cannot store its note.
+        if writer.cluster.running[id].replicator.metrics().groups.iter().any(|it| it.is_faulted) {
+            writer.cluster.record("groups that a full disk stops");
+            writer.cluster.start(*id, Program::Usual).await?;
+        }
     }
     writer.cluster.until_ready().await?;
     writer.check().await?;
+    // A node measures its disk once a second, and has just given back the file of its snapshot.
+    writer.cluster.run_for(2000).await?;
     writer.avoided = None;
-    writer.overwrite_with_power_cuts(volume / 2).await?;
+    writer.overwrite_with_power_cuts(BASE_BYTES).await?;
     writer.check().await?;
     let mut disks = writer.cluster.disks.iter();
     match disks.find(|(id, disk)| !disturbed.contains(id) && disk.times_full() > 0) {

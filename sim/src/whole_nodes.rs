@@ -26,6 +26,7 @@ use quorate_replicator::{
     ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Replicator,
     Session, ShardKey, StateMachine, Transport as _,
 };
+use quorate_shard::limits::Limits;
 use quorate_shard::{Kv, Shards};
 use quorate_state::Activator;
 use quorate_state::database::Machine;
@@ -88,6 +89,8 @@ pub(crate) struct Cluster<'a> {
     founders: Vec<NodeId>,
     pub(crate) hub: MemoryHub,
     pub(crate) host: HostConfig,
+    pub(crate) limits: Limits,
+    pub(crate) raft: RaftConfig,
     quorum: Option<QuorumDriver>,
     began: Instant,
     trace: &'a mut dyn FnMut(&str),
@@ -135,13 +138,9 @@ impl<'a> Cluster<'a> {
         for id in &ids {
             book.assume(*id, &format!("{id}:1"));
         }
-        let application = if has_databases { "runs with databases" } else { "runs with types" };
-        let cases = [(application, 1), ("runs with several groups", u64::from(host.groups > 1))];
+        let cases = [("runs with several groups", u64::from(host.groups > 1))];
         let group = GroupId::new(rng.u32(..host.groups));
-        trace(&format!(
-            "a cluster of {size} {application} in {} groups, mostly in {group}",
-            host.groups
-        ));
+        trace(&format!("a cluster of {size} runs {} groups, mostly {group}", host.groups));
         Self {
             has_databases,
             group,
@@ -170,6 +169,8 @@ impl<'a> Cluster<'a> {
             ids,
             hub,
             host,
+            limits: Limits::default(),
+            raft: RaftConfig::default(),
             trace,
         }
     }
@@ -210,7 +211,7 @@ impl<'a> Cluster<'a> {
             ProcessClock { began: Instant::now(), calendar: UNIX_EPOCH + self.began.elapsed() };
         let (mut env, transport) = (Env::new(id, "sim", Arc::new(clock), 0), self.hub.connect(id));
         (env.members, env.transport) = (self.founders.clone(), Some(Arc::clone(&transport) as _));
-        let (mut host, mut raft) = (self.host.clone(), RaftConfig::default());
+        let (mut host, mut raft) = (self.host.clone(), self.raft.clone());
         host.disk =
             Some(Arc::new(self.disks.entry(id).or_insert_with(|| SimDisk::new(self.seed)).clone()));
         (raft.election_timeout, raft.heartbeat_interval) =
@@ -218,7 +219,7 @@ impl<'a> Cluster<'a> {
         let volumes = self.volumes.entry(id).or_default().clone();
         let mut machine: Box<dyn StateMachine> = match self.has_databases {
             true => Box::new(Machine::new(move |directory| volumes.open(directory, program))),
-            false => Box::new(program.register(Shards::builder()).build().0),
+            false => Box::new(program.register(Shards::builder().limits(self.limits)).build().0),
         };
         let readers = machine.own_disk().and_then(|it| it.readers());
         let shards = readers.as_ref().map_or_else(|| machine.access_rules(), |it| it.guards());
@@ -295,7 +296,11 @@ impl<'a> Cluster<'a> {
         for id in self.ids.clone() {
             self.crash(id).await;
         }
+        let application =
+            if self.has_databases { "runs with databases" } else { "runs with types" };
+        self.log(application);
         let totals = [
+            (application, 1),
             ("writes", self.acknowledged.len() as u64),
             ("effects", self.effects.values().map(Effects::count).sum()),
             ("ms of virtual time", self.began.elapsed().as_millis() as u64),

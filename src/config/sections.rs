@@ -344,7 +344,7 @@ pub struct RetainConfig {
     #[serde(with = "crate::duration")]
     pub age: Duration,
     /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
-    /// and refuses writes once the disk is full.
+    /// and refuses writes instead.
     pub trim_on_low_space: bool,
     /// Bytes of the latest changes of keys that each group keeps in memory for watches. All groups
     /// together keep at most four times as much.

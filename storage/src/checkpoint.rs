@@ -21,6 +21,7 @@ mod digest;
 mod error;
 mod file;
 mod first_error;
+mod measure;
 mod meta;
 mod order;
 mod page_sums;
@@ -29,13 +30,14 @@ mod reader;
 mod scrub;
 mod seal;
 mod shrink;
+mod space;
 mod stage;
 mod summary;
 mod tables;
 
 use std::borrow::Borrow;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use backend::FileBackend;
@@ -46,11 +48,12 @@ pub use pin::Pin;
 pub use reader::PairReader;
 pub(crate) use scrub::{CheckpointScan, FileId, checkpoint_path};
 pub use seal::Seal;
+pub use space::CheckpointSpace;
 pub use stage::{Stage, Staged};
 pub use summary::{Summary, Tally};
 pub use tables::Changes;
 
-use crate::disk::{is_exhausted, remove_if_exists};
+use crate::disk::{is_exhausted, lacks_descriptors, remove_if_exists};
 use crate::{Disk, Group, Index, OpenMode, Recovered};
 use database::Database;
 use error::WRONG_PAIRS;
@@ -58,6 +61,8 @@ use file::{
     Current, Paths, check_pages, exists, open_checked, open_checkpoint, open_database, prepare,
 };
 use first_error::FirstError;
+use pin::Pins;
+use space::Measured;
 use stage::StageFile;
 use tables::{HOST, MACHINE, begin_durable, put_meta, put_pairs};
 
@@ -92,6 +97,11 @@ pub struct CheckpointStore {
     writer: Mutex<()>,
     /// The bytes of pairs that writes have removed since the file was last found well used.
     freed_bytes: AtomicU64,
+    measured: Mutex<Measured>,
+    pins: Pins,
+    /// Whether a pin or the end of a process may have kept the last write from freeing the pages
+    /// that it replaced.
+    has_held_pages: AtomicBool,
     /// The number of stages started.
     stages: Arc<Mutex<u64>>,
     // Held briefly, to access the newest checkpoint.
@@ -136,7 +146,7 @@ impl CheckpointStore {
                 .and_then(|()| disk.sync_dir(""))
                 .map_err(CheckpointError::io(format!("create {CHECKPOINT_DIR}")))?;
         }
-        Ok(Self {
+        let store = Self {
             disk,
             paths,
             mode,
@@ -145,9 +155,14 @@ impl CheckpointStore {
             writer: Mutex::new(()),
             // An earlier run may have removed any amount.
             freed_bytes: AtomicU64::new(u64::MAX / 2),
+            measured: Mutex::default(),
+            pins: Pins::default(),
+            has_held_pages: AtomicBool::new(current.latest.is_some()),
             stages: Arc::default(),
             current: Mutex::new(current),
-        })
+        };
+        store.measure_new_file();
+        Ok(store)
     }
 
     /// Returns the metadata of the newest checkpoint, if there is one.
@@ -215,6 +230,10 @@ impl CheckpointStore {
 
         let written = self.first_error.run("write a checkpoint", || {
             planted!(IndexBeforeData, tables::commit_meta(&database, meta, &summary)?);
+            // Only a commit frees held pages, and the write below must be able to reuse them.
+            if self.has_held_pages.load(Relaxed) {
+                begin_durable(&database)?.commit()?;
+            }
             let transaction = begin_durable(&database)?;
             let Summary { machine, host } = &mut summary;
             let freed = put_pairs(&transaction, MACHINE, machine_pairs, machine, is_abandoned)?
@@ -225,11 +244,14 @@ impl CheckpointStore {
                 return Ok(false);
             }
             put_meta(&transaction, meta, &summary)?;
+            let was_pinned = self.pins.any();
             transaction.commit()?;
+            self.has_held_pages.store(was_pinned || self.pins.any(), Relaxed);
             Ok(true)
         });
         match written {
             Ok(true) => {
+                self.first_error.is_disk_full.store(false, Relaxed);
                 self.current().latest = Some((meta.clone(), summary));
                 match self.first_error.run("write a checkpoint", || database.settle()) {
                     // The checkpoint is durable, and the log that it frees may end the shortage.
@@ -240,6 +262,7 @@ impl CheckpointStore {
             Err(CheckpointError::NoRoom { .. }) => self.reopen()?,
             Ok(false) | Err(_) => {}
         }
+        self.measure_after_write();
         written
     }
 
@@ -273,7 +296,15 @@ impl CheckpointStore {
         let Some(latest) = current.latest.clone() else { return Ok(None) };
         let database = Arc::clone(current.database.as_ref().expect("a checkpoint has a file"));
         // The lock keeps `database` and `latest` together while a concurrent write commits.
-        Pin::new(database, latest, &self.paths.file, Arc::clone(&self.first_error)).map(Some)
+        let pin = Pin::new(database, latest, &self.paths.file, Arc::clone(&self.first_error))?;
+        self.pins.add(&pin);
+        Ok(Some(pin))
+    }
+
+    /// Ends the pins of all checkpoints but the newest, so that the next write can reuse their
+    /// pages. Their reads then fail with [`CheckpointError::Revoked`].
+    pub fn revoke_older_pins(&self) {
+        self.pins.revoke_below(self.latest().map_or(0, |it| it.index));
     }
 
     /// Checks all pages against their checksums, and all pairs against the digests.
@@ -393,6 +424,8 @@ impl CheckpointStore {
         // Closing a large file is slow, so it happens outside of the lock.
         let replaced = std::mem::replace(&mut *self.current(), current);
         drop(replaced);
+        self.first_error.is_disk_full.store(false, Relaxed);
+        self.measure_new_file();
         Ok(())
     }
 
@@ -449,6 +482,7 @@ impl CheckpointStore {
                 .map_err(CheckpointError::io(format!("install {path}")))?;
         }
         *current = staged;
+        self.measure_new_file();
         Ok(true)
     }
 
@@ -524,6 +558,9 @@ impl CheckpointStore {
     /// Handles a failure to open the file. The store stops, unless the disk is merely full.
     fn open_failed(&self, what: &str, error: CheckpointError) -> CheckpointError {
         let error = match error {
+            CheckpointError::Io { source, .. } if lacks_descriptors(&source) => {
+                return CheckpointError::NoRoom { what: what.to_owned() };
+            }
             CheckpointError::Io { source, .. } if is_exhausted(&source) => {
                 io::ErrorKind::StorageFull.into()
             }

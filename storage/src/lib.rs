@@ -30,8 +30,8 @@ mod shell;
 #[doc(hidden)]
 pub use checkpoint::FileBackend;
 pub use checkpoint::{
-    CHECKPOINT_DIR, Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore,
-    CheckpointWrite, PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
+    CHECKPOINT_DIR, Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointSpace,
+    CheckpointStore, CheckpointWrite, PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
 };
 pub use data_dir::{
     DamagedCheckpoint, DataDir, DataDirError, DataMode, EmptyDir, Examination, Findings, Hex,
@@ -46,8 +46,8 @@ pub use inventory::Inventory;
 #[doc(hidden)]
 pub use log::fuzzing;
 pub use log::{
-    Health, LOG_DIR, Log, LogConfig, LogError, LogFeed, LogMode, LogQueue, LogReader, LogThread,
-    OnDurable, OnFlush, Opening, StallDetector,
+    Health, LOG_DIR, Log, LogConfig, LogError, LogFeed, LogLimit, LogMode, LogQueue, LogReader,
+    LogSpace, LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare, StallDetector,
 };
 pub use record::{Body, Entry, Group, Index, Record, Recovered, Seq, Tag};
 #[doc(hidden)]

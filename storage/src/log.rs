@@ -36,9 +36,11 @@ mod recovery;
 mod salvage;
 mod scrub;
 mod shared;
+mod space;
 mod spares;
 mod stall;
 mod thread;
+mod usage;
 
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, OccupiedEntry};
@@ -54,8 +56,10 @@ pub use queue::{LogFeed, LogQueue};
 pub use reader::LogReader;
 pub(crate) use salvage::ExaminedLog;
 pub(crate) use scrub::{LogScrub, SegmentScan};
+pub use space::LogSpace;
 pub use stall::StallDetector;
 pub use thread::{LogThread, OnDurable, OnFlush};
+pub use usage::{LogLimit, LogUsage, SegmentShare};
 
 use crate::{Disk, DiskFile, Group, Index, OpenMode, Record, Recovered, Seq};
 use format::{
@@ -84,8 +88,9 @@ const RESERVED_BYTES: u64 = 2 * SECTOR as u64;
 pub enum Health {
     /// The log accepts writes.
     Ok,
-    /// The disk has no space for another segment. The reserve is for votes, states and trims, so
-    /// proposals must be refused. The log recovers when [`Log::maintain`] finds space.
+    /// The disk or the [`LogLimit`] has no room for another segment. The reserve is for votes,
+    /// states and trims, so proposals must be refused. The log recovers when [`Log::maintain`]
+    /// finds space.
     ///
     /// A log that cannot open a file is full, too, once it has used up its spares.
     Full,
@@ -128,6 +133,10 @@ pub struct Log {
     recorded_oldest: u64,
     /// Whether the index in memory has trims that no block has, so that `oldest` must not advance.
     has_unwritten_trims: bool,
+    /// The active segment at the first copy since the last trim or ordinary rotation. Later ones
+    /// are not copied again: large records can leave each of them half empty, so that might never
+    /// end.
+    first_with_copies: Option<u32>,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
     wants_flush: bool,
@@ -142,8 +151,6 @@ pub struct Log {
     was_interrupted: bool,
     closed: bool,
     read_only: bool,
-    /// Whether the disk was nearly full when the log last started a segment.
-    low_space: bool,
     flush_latency: Option<Duration>,
 }
 
@@ -254,6 +261,7 @@ impl Log {
             oldest,
             recorded_oldest: oldest,
             has_unwritten_trims: false,
+            first_with_copies: None,
             pending: VecDeque::new(),
             pending_bytes: 0,
             wants_flush: false,
@@ -266,7 +274,6 @@ impl Log {
             was_interrupted: found.end.as_ref().is_some_and(|end| !end.closed),
             closed: false,
             read_only,
-            low_space: false,
             flush_latency: found.flush_latency,
             config,
         };
@@ -279,6 +286,11 @@ impl Log {
     /// Returns a reader of the durable entries.
     pub fn reader(&self) -> LogReader {
         LogReader::new(Arc::clone(&self.shared))
+    }
+
+    /// Returns a handle that measures and limits the files of the log.
+    pub fn space(&self) -> LogSpace {
+        LogSpace(self.spares.clone())
     }
 
     /// Returns the health of the log.
@@ -452,7 +464,11 @@ impl Log {
             return Ok(false);
         }
         let (count, bytes) = self.next_block();
+        let segment = self.active.segment;
         self.make_room(BLOCK_HEADER + bytes, RESERVED_BYTES)?;
+        self.first_with_copies.take_if(|_| {
+            self.active.segment != segment || self.pending.iter().any(|it| has_trim(it.rest()))
+        });
         self.begin_block(BLOCK_HEADER + bytes);
         let mut locs = Vec::with_capacity(count);
         for pending in &self.pending {
@@ -544,7 +560,6 @@ impl Log {
         let next = self.active.segment.checked_add(1).expect("segment numbers fit in u32");
         let Self { disk, shared, spares, config, next_lsn, chain, .. } = self;
         self.active = activate(&**disk, shared, spares, config, next, (*next_lsn, *chain))?;
-        self.low_space = self.spares.is_space_low();
         Ok(())
     }
 
@@ -573,6 +588,7 @@ impl Log {
                 self.active.segment,
                 (self.next_lsn, self.chain),
             )?;
+            self.spares.forget(1);
         }
         // A stuck height can accumulate any number of notes. If they do not fit, they stay in their
         // old segments, which then cannot be released.
@@ -688,6 +704,9 @@ impl Log {
             self.spares.remove(&name)?;
             return Ok(true);
         }
+        if self.spares.remove_excess()? {
+            return Ok(true);
+        }
         let last_damaged = self.shared.state().last_damaged();
         if let Some(last) = last_damaged {
             return self.evacuate(last);
@@ -703,10 +722,11 @@ impl Log {
             // An empty block records that the older segments are no longer needed.
             return self.commit_items(&[]);
         }
-        match self.is_worth_copying() {
-            true => self.copy_forward(),
-            false => Ok(false),
+        if !self.is_worth_copying() {
+            return Ok(false);
         }
+        self.first_with_copies.get_or_insert(self.active.segment);
+        self.copy_forward()
     }
 
     /// Recycles the oldest segment if it is intact and no longer needed. Returns whether it did.
@@ -757,27 +777,23 @@ impl Log {
     /// Whether to copy the live records of the oldest segment forward, in order to release it.
     ///
     /// True if the old segments exceed `pinned_bytes_max` and are at most half live. Copying all of
-    /// them then writes no more than it frees, however full a single segment is. On a full disk,
-    /// one half-empty segment is enough, provided that the copy does not use the last spare.
+    /// them then writes no more than it frees, however full a single segment is. If space is
+    /// short, one half-empty segment is enough, provided that the copy does not use the last spare.
     fn is_worth_copying(&self) -> bool {
         let Ok(oldest) = u32::try_from(self.oldest) else { return false };
         let segments = u64::from(self.active.segment.saturating_sub(oldest));
-        if segments == 0 {
+        if segments == 0 || self.first_with_copies.is_some_and(|first| first < oldest) {
             return false;
         }
         let groups = |bytes: &dyn Fn(&GroupLog) -> u64| {
             self.shared.state().groups.values().map(bytes).sum::<u64>()
         };
         let (ready, full) = self.spares.ready();
-        if full {
+        if full || self.spares.limit().is_short {
             let needed = groups(&|log| log.live_bytes_in(oldest));
             let remaining = self.active.bytes - self.active.end;
             return 2 * needed <= self.config.segment_bytes
                 && (2 * needed <= remaining || ready > 1);
-        }
-        // A few records of idle groups must not hold back segments until the disk is full.
-        if self.low_space && groups(&|log| log.live_bytes_in(oldest)) <= COPY_BYTES as u64 {
-            return true;
         }
         let held = segments * self.config.segment_bytes;
         held > self.config.pinned_bytes_max && 2 * groups(&GroupLog::live_bytes) <= held

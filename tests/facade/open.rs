@@ -84,7 +84,10 @@ async fn written() -> Result<TempDir, Box<dyn std::error::Error>> {
 }
 
 fn config(directory: &TempDir) -> Config {
-    Config::in_dir(directory.path())
+    let mut config = Config::in_dir(directory.path());
+    // Without a closing checkpoint, each start replays the frames.
+    config.checkpoint.interval = Duration::from_secs(3600);
+    config
 }
 
 /// Checks that the directory is unlocked and still has every frame.

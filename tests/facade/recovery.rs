@@ -22,6 +22,8 @@ fn config(directory: &Path, driver: &str, groups: u32) -> Config {
     let mut config = Config::in_dir(directory.join("n1"));
     config.driver.kind = driver.into();
     (config.shard.groups, config.log.segment_bytes, config.log.spares) = (groups, 8 << 20, 1);
+    // No closing checkpoint may cover the last writes.
+    config.checkpoint.interval = Duration::from_secs(3600);
     config
 }
 

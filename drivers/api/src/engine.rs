@@ -96,8 +96,8 @@ pub trait Engine: fmt::Debug + Send {
     /// Trims the log below `below`, because the disk is nearly full.
     ///
     /// A stored checkpoint covers these entries. The engine should also drop entries that it keeps
-    /// only to spare its peers a snapshot. The host calls this before [`settle`](Self::settle), and
-    /// may repeat an index. The default does nothing: the log then shrinks at the next
+    /// for its peers, even during a snapshot. The host calls this before [`settle`](Self::settle),
+    /// and may repeat an index. The default does nothing: the log then shrinks at the next
     /// [`Input::Checkpointed`].
     fn trim_log(&mut self, below: Index, out: &mut Output) {
         let _ = (below, out);

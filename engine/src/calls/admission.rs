@@ -18,11 +18,13 @@ use crate::state::GroupState;
 pub(crate) struct Admission {
     config: CoreConfig,
     is_storage_full: bool,
+    /// Whether a full disk still takes the frames that its way out needs.
+    pub(crate) allows_essential: bool,
 }
 
 impl Admission {
     pub(crate) const fn new(config: CoreConfig) -> Self {
-        Self { config, is_storage_full: false }
+        Self { config, is_storage_full: false, allows_essential: false }
     }
 
     pub(crate) const fn is_storage_full(&self) -> bool {
@@ -56,6 +58,10 @@ impl Admission {
         state: &GroupState,
         agreed: ProtocolVersion,
     ) -> Result<(), ProposeError> {
+        // The check is repeated when a job returns the machine.
+        if !state.is_lent() && self.lacks_space_for(frames.clone(), state) {
+            return Err(ProposeError::StorageFull);
+        }
         match frames.clone().find_map(|frame| state.refusal(frame, agreed)) {
             Some(reason) => Err(ProposeError::Invalid { reason }),
             None => self.check_session_capacity(frames, state),
@@ -77,6 +83,9 @@ impl Admission {
             return Err(Refusal::Gap);
         }
         let frames = needed(frames, head.witness.index, state);
+        if self.lacks_space_for(frames.iter().map(|hashed| &hashed.frame), state) {
+            return Err(Refusal::StorageFull);
+        }
         match self.check_limits(&frames, load, self.config.bytes_in_flight_max.min(HELD_BYTES_MAX))
         {
             Ok(()) => Ok(frames),
@@ -111,6 +120,15 @@ impl Admission {
         Ok(())
     }
 
+    #[inline]
+    fn lacks_space_for<'a>(
+        &self,
+        mut frames: impl Iterator<Item = &'a Frame>,
+        state: &GroupState,
+    ) -> bool {
+        self.is_storage_full && !frames.all(|frame| state.is_essential(frame))
+    }
+
     /// Checks the limits that apply to local and forwarded frames alike.
     #[inline]
     fn check_limits(
@@ -119,7 +137,7 @@ impl Admission {
         load: Load,
         bytes_max: usize,
     ) -> Result<(), ProposeError> {
-        if self.is_storage_full {
+        if self.is_storage_full && !self.allows_essential {
             return Err(ProposeError::StorageFull);
         }
         if frames.len() > PROPOSE_MANY_MAX {

@@ -12,8 +12,8 @@
 //!    others, so several nodes can attest to a snapshot.
 //! 2. A larger state has a larger power of two, so that checkpoints write a bounded share of what
 //!    the log writes. The size of the state is replicated, too. A node that is short of disk space
-//!    keeps the smallest power, whose multiples include those of the larger ones.
-//! 3. An idle group has a checkpoint at its last index. That one, and those by log time, wait much
+//!    takes a smaller power, whose multiples include those of the larger ones.
+//! 3. An idle group has a checkpoint at its last index. That one, and those by log time, wait
 //!    longer unless they are [worth](Worth) their cost.
 //! 4. A requested checkpoint is at an index of its own. It moves none of the boundaries.
 //! 5. An *eager* schedule takes one soon after the group falls idle, so that an edited program has
@@ -29,6 +29,7 @@ use quorate_replicator::planted;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
+use super::space::{SpaceClaim, Urgency};
 use super::worth::Worth;
 use crate::config::{CheckpointPolicy, Retain};
 
@@ -46,12 +47,20 @@ const ENTRY_BYTES: u64 = 256;
 /// The log between two checkpoints is at least this many times as large as the state.
 const LOG_PER_STATE: u64 = 8;
 
-/// A checkpoint file grows to about this many times the size of its state.
-const FILE_PER_STATE: u64 = 3;
+/// A timed checkpoint that is not worth its cost waits for this many intervals. That bounds the age
+/// of the writes that only the log has. This must be a power of two.
+const DEFERRED_INTERVALS: u32 = 128;
 
-/// A timed checkpoint that is not worth its cost waits for this many intervals. It then still
-/// removes deleted data from the file, and trims the log by age. This must be a power of two.
-const DEFERRED_INTERVALS: u32 = 1024;
+/// A checkpoint that writes at most this much is *cheap*: an idle group does not defer it, and a
+/// closing node takes it.
+const CHEAP_BYTES: u64 = 32 << 20;
+
+/// From this interval on, the configuration wants checkpoints to be rare. A closing node takes
+/// none.
+const RARE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// An idle group waits one more interval for each [`CHEAP_BYTES`], up to this many intervals.
+const IDLE_INTERVALS_MAX: u64 = 16;
 
 /// An eager checkpoint begins when the group has been idle for this long, and for this part of the
 /// interval.
@@ -67,10 +76,17 @@ pub(crate) struct Compaction {
     /// The largest step that the size of the state can cause.
     log_bytes_max: u64,
     pub(crate) is_space_tight: bool,
+    /// A smaller step for the next checkpoint, because the disk has no room for more log.
+    hurried_step: u64,
     worth: Worth,
     retain: Retain,
     /// The newest stored checkpoint.
     stored: Index,
+    /// The size of its state, and the weight applied since.
+    stored_state_bytes: u64,
+    uncovered_weight: u64,
+    /// The first index that the newest checkpoint has left in the log.
+    released_below: Index,
     /// The checkpoint that is being stored.
     running: Option<Running>,
     begun_at: Now,
@@ -78,6 +94,8 @@ pub(crate) struct Compaction {
     took: Duration,
     pub(crate) is_eager: bool,
     applied_at: Now,
+    /// When the group takes a checkpoint if no further batch comes. Each turn asks for this.
+    idle_at: Now,
     /// The weight applied since the last checkpoint began, and whether it included frames.
     weight_since: u64,
     frames_since: bool,
@@ -182,14 +200,19 @@ impl Compaction {
             policy,
             log_bytes_max: 0,
             is_space_tight: false,
+            hurried_step: u64::MAX,
             worth: Worth::new(u64::MAX, 0),
             retain,
             stored,
+            stored_state_bytes: 0,
+            uncovered_weight: 0,
+            released_below: 0,
             running: None,
             begun_at: now,
             took: Duration::ZERO,
             is_eager: false,
             applied_at: now,
+            idle_at: now,
             weight_since: 0,
             frames_since: false,
             step: power_of_two(policy.log_bytes),
@@ -214,18 +237,89 @@ impl Compaction {
 
     /// Defers the timed checkpoints of a state above `small_bytes`, which now has `state_bytes`.
     pub(crate) fn deferring_above(self, small_bytes: u64, state_bytes: u64) -> Self {
-        Self { worth: Worth::new(small_bytes, state_bytes), ..self }
+        Self {
+            worth: Worth::new(small_bytes, state_bytes),
+            stored_state_bytes: state_bytes,
+            ..self
+        }
     }
 
-    /// Returns by how much the next checkpoints may enlarge their file.
-    pub(crate) const fn room(&self) -> u64 {
-        self.worth.state_bytes().saturating_mul(FILE_PER_STATE)
+    pub(crate) const fn state_bytes(&self) -> u64 {
+        self.worth.state_bytes()
+    }
+
+    /// Returns what the group needs of the disk. The size of the state omits the values of types,
+    /// which may have grown if the log `has_commands`.
+    pub(crate) fn claim(&mut self, applied: Index, has_commands: bool, now: Now) -> SpaceClaim {
+        let state_bytes = self.state_bytes();
+        // Few machines store all that they are sent.
+        let is_size_unknown = self.is_used() && (state_bytes == 0 || has_commands);
+        let guess = if is_size_unknown { self.uncovered_weight / 2 } else { 0 };
+        SpaceClaim {
+            covered: self.stored,
+            applied,
+            is_unchanged: !self.is_used(),
+            retained_from: self.trim_below(now),
+            peers_below: self.released_below,
+            growth_bytes: state_bytes.saturating_sub(self.stored_state_bytes).max(guess),
+            has_shrunk: state_bytes < self.stored_state_bytes,
+            is_checkpoint_outdated: self.is_running_outdated(),
+        }
+    }
+
+    /// Brings the next checkpoint forward. Returns whether that has made it due.
+    pub(crate) fn hurry(&mut self, urgency: Urgency, applied: Index) -> bool {
+        if self.running.is_some() || applied <= self.stored {
+            return false;
+        }
+        match urgency {
+            Urgency::Usual => {}
+            Urgency::Soon => {
+                self.hurried_step = self.hurried_step.min(power_of_two(self.weight_since));
+            }
+            // A checkpoint that the application has rejected would be rejected again.
+            Urgency::Now if self.is_wanted_in_vain => {}
+            Urgency::Now => {
+                self.request(applied);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Makes a checkpoint due if frames were applied since the last one, and it is cheap. Returns
+    /// whether it did.
+    pub(crate) fn request_if_cheap(&mut self, applied: Index) -> bool {
+        let is_wanted = self.frames_since && self.policy.interval < RARE_INTERVAL;
+        let is_cheap = is_wanted && self.running.is_none() && self.cost() <= CHEAP_BYTES;
+        if is_cheap {
+            self.request(applied);
+        }
+        is_cheap
+    }
+
+    /// The checkpoint file of an unused group would take more space than its log.
+    const fn is_used(&self) -> bool {
+        self.running.is_some() || self.frames_since || self.weight_since >= PIECE_BYTES
+    }
+
+    /// Returns about how much the next checkpoint writes.
+    #[inline]
+    fn cost(&self) -> u64 {
+        self.worth.cost(self.weight_since)
     }
 
     /// Returns how many intervals a timed checkpoint waits.
     #[inline]
     const fn intervals(&self) -> u32 {
         if self.worth.holds() { 1 } else { DEFERRED_INTERVALS }
+    }
+
+    #[inline]
+    fn update_idle_at(&mut self) {
+        let by_cost = self.cost().div_ceil(CHEAP_BYTES).clamp(1, IDLE_INTERVALS_MAX);
+        let wait = self.policy.interval.saturating_mul(self.intervals().min(by_cost as u32));
+        self.idle_at = self.applied_at.saturating_add(wait);
     }
 
     /// Returns the index of the newest stored checkpoint, or 0 if there is none.
@@ -242,17 +336,19 @@ impl Compaction {
     pub(crate) fn applied(&mut self, index: Index, from: Extent, to: Extent, now: Now) {
         let (from_weight, to_weight) = (from.weight(index - 1), to.weight(index));
         self.worth.applied([from_weight, to_weight], to.state_bytes);
+        let bytes = to_weight - from_weight;
+        self.weight_since += bytes;
+        self.uncovered_weight += bytes;
         let time_step = self.time_step.saturating_mul(self.intervals().into());
         // Skip a time-based checkpoint shortly after a size-based one.
         let is_time = passes(from.log_time.as_ms(), to.log_time.as_ms(), time_step)
             && now.saturating_sub(self.begun_at) >= self.policy.interval / 2;
         let log_bytes_max = if self.is_space_tight { 0 } else { self.log_bytes_max };
         let for_state = to.state_bytes.saturating_mul(LOG_PER_STATE).min(log_bytes_max);
-        let step = self.step.max(power_of_two(for_state));
+        let step = self.step.max(power_of_two(for_state)).min(self.hurried_step);
         self.is_at_step = is_time || passes(from_weight, to_weight, step);
         (self.applied_at, self.is_wanted_in_vain) = (now, false);
-        let bytes = to_weight - from_weight;
-        self.weight_since += bytes;
+        self.update_idle_at();
         self.frames_since |= to.bytes > from.bytes;
         self.pieces_bytes += bytes;
         let last_at = to.log_time;
@@ -271,7 +367,8 @@ impl Compaction {
 
     /// Returns the boundaries of the smallest step, which include those of every later one.
     pub(crate) fn boundaries(&self) -> Boundaries {
-        Boundaries { step: power_of_two(self.policy.log_bytes), time_step: self.time_step }
+        let step = power_of_two(self.policy.log_bytes).min(self.hurried_step);
+        Boundaries { step, time_step: self.time_step }
     }
 
     pub(crate) const fn running(&self) -> Option<&Running> {
@@ -306,6 +403,7 @@ impl Compaction {
         let index = self.wanted.take_if(|_| self.running.is_none())?;
         // A peer needs a snapshot. It may need a newer one, or one that other nodes have, too.
         self.worth.earn();
+        self.update_idle_at();
         Some((index, self.stores() && index > 0 && index == self.stored))
     }
 
@@ -324,15 +422,13 @@ impl Compaction {
     #[inline]
     pub(crate) fn wake_at(&self, applied: Index) -> Option<Now> {
         (self.running.is_none() && applied > self.stored && self.frames_since).then(|| {
-            let wait = self.policy.interval.saturating_mul(self.intervals());
-            let usual = self.applied_at.max(self.begun_at).saturating_add(wait);
             if !self.is_eager {
-                return usual;
+                return self.idle_at;
             }
             let paid_at =
                 self.begun_at.saturating_add(self.took.saturating_mul(EAGER_PAUSE_FACTOR));
             let idle = EAGER_AFTER.max(self.policy.interval / EAGER_DIVISOR);
-            usual.min(paid_at.max(self.applied_at.saturating_add(idle)))
+            self.idle_at.min(paid_at.max(self.applied_at.saturating_add(idle)))
         })
     }
 
@@ -341,7 +437,7 @@ impl Compaction {
         assert!(self.running.is_none(), "one checkpoint at a time");
         self.running = Some(running);
         self.worth.on_checkpoint();
-        self.begun_at = now;
+        (self.begun_at, self.hurried_step) = (now, u64::MAX);
         (self.weight_since, self.frames_since) = (0, false);
     }
 
@@ -351,11 +447,14 @@ impl Compaction {
         let running = self.running.take().expect("a checkpoint is running");
         assert_eq!(running.index, index, "finished a checkpoint that was not in progress");
         (self.stored, self.took) = (index, now.saturating_sub(self.begun_at));
+        self.stored_state_bytes = self.worth.checkpoint_state_bytes();
+        self.uncovered_weight = self.weight_since;
         // A node that cannot keep up takes every second or fourth checkpoint, as do all equally
         // slow nodes.
         self.step = power_of_two(self.weight_since.max(self.policy.log_bytes));
         let below = self.held_from.unwrap_or_else(|| self.trim_below(now)).min(index + 1);
         planted!(TrimmedTooFar, below = index + 3);
+        self.released_below = below;
         (running, below)
     }
 
@@ -366,6 +465,17 @@ impl Compaction {
         self.took = self.policy.interval;
         // Until the next batch, the engine's request for a seal starts no new checkpoint.
         self.is_wanted_in_vain = true;
+    }
+
+    /// Returns whether deletes have freed an eighth of the state since the running checkpoint
+    /// began.
+    pub(crate) const fn is_running_outdated(&self) -> bool {
+        self.running.is_some() && self.state_bytes() < self.worth.checkpoint_state_bytes() / 8 * 7
+    }
+
+    /// Records that the running checkpoint will not be stored, and makes a newer one due.
+    pub(crate) fn supersede(&mut self, applied: Index) {
+        (self.running, self.frames_since, self.requested) = (None, true, applied);
     }
 
     /// Stops retaining the log up to `index`, and makes a checkpoint due that covers it.
@@ -382,7 +492,8 @@ impl Compaction {
     pub(crate) fn installed(&mut self, index: Index, state_bytes: u64, now: Now) {
         self.worth.applied([0, 0], state_bytes);
         self.worth.on_checkpoint();
-        self.stored = index;
+        (self.stored, self.hurried_step) = (index, u64::MAX);
+        (self.stored_state_bytes, self.uncovered_weight) = (state_bytes, 0);
         // Abandon any checkpoint that was waiting for disk space.
         self.running = None;
         self.begun_at = now;
@@ -415,10 +526,7 @@ impl Compaction {
     }
 
     fn reclaim_needs_checkpoint(&self) -> bool {
-        // The checkpoint file of an unused group would take more space than its log.
-        let is_worthwhile =
-            self.running.is_some() || self.frames_since || self.weight_since >= PIECE_BYTES;
-        is_worthwhile && self.reclaim_below.is_some_and(|below| below > self.stored + 1)
+        self.is_used() && self.reclaim_below.is_some_and(|below| below > self.stored + 1)
     }
 
     /// Drops the pieces beyond the retention policy, and returns the first retained index.
@@ -523,7 +631,6 @@ mod tests {
             let now = Duration::from_millis(index << 15);
             compaction.applied(index, at(index - 1), at(index), now);
             let is_due = compaction.is_due(index, now);
-            assert_eq!(compaction.is_due(index, now + policy.interval), is_due, "when idle");
             if is_due {
                 compaction.begin(Running { index, mark: Bytes::new(), state: [0; 32] }, now);
                 compaction.finish(index, now);
@@ -564,6 +671,52 @@ mod tests {
         assert_eq!(due(128 << 10), [1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(due(300 << 10), [4, 8]);
         assert_eq!(due(u64::MAX), [8]);
+    }
+
+    /// Returns a schedule that has applied one batch of this weight to a state of this size.
+    fn after_one_batch(weight: u64, state_bytes: u64) -> Compaction {
+        let policy = CheckpointPolicy { log_bytes: 1 << 40, ..CheckpointPolicy::default() };
+        let mut compaction = Compaction::new(policy, Retain::default(), 0, Vec::new(), Now::ZERO)
+            .deferring_above(1 << 20, state_bytes);
+        let to = Extent { bytes: weight - ENTRY_BYTES, state_bytes, ..EMPTY };
+        compaction.applied(1, EMPTY, to, Now::ZERO);
+        compaction
+    }
+
+    #[test]
+    fn checkpoint_at_rest_waits_by_its_cost_and_only_a_cheap_one_precedes_a_close() {
+        for (weight, state_mib, intervals) in
+            [(8 << 10, 4000, 1), (3 << 20, 4, 1), (3 << 20, 4000, 3), (300 << 20, 4000, 16)]
+        {
+            let mut compaction = after_one_batch(weight, state_mib << 20);
+            assert_eq!(compaction.wake_at(1), Some(Duration::from_secs(30 * intervals)));
+            compaction.request_if_cheap(1);
+            assert_eq!(compaction.is_due(1, Now::ZERO), intervals == 1);
+        }
+    }
+
+    #[test]
+    fn hurried_nodes_meet_at_the_multiples_of_the_larger_step() {
+        let made = |hurried_after: u64| {
+            let mut compaction = after_one_batch(1024, 0);
+            let at = |index| Extent { bytes: (1024 - ENTRY_BYTES) * index, ..EMPTY };
+            let is_due = |&index: &Index| {
+                compaction.applied(index, at(index - 1), at(index), Now::ZERO);
+                let is_due = compaction.is_due(index, Now::ZERO);
+                let boundaries = compaction.boundaries();
+                assert!(!is_due || boundaries.is_crossed(index, at(index - 1), at(index)));
+                if is_due {
+                    let running = Running { index, mark: Bytes::new(), state: [0; 32] };
+                    compaction.begin(running, Now::ZERO);
+                    compaction.finish(index, Now::ZERO);
+                } else if index - compaction.stored() >= hurried_after {
+                    compaction.hurry(Urgency::Soon, index);
+                }
+                is_due
+            };
+            (2..=32).filter(is_due).collect::<Vec<_>>()
+        };
+        assert_eq!((made(5), made(11)), (vec![8, 16, 24, 32], vec![16, 32]));
     }
 
     /// The per-entry overhead dominates the weight of small batches.

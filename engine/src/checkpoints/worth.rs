@@ -3,6 +3,10 @@
 //! A few scattered writes touch most pages of the file, so a checkpoint can cost as much as the
 //! whole state. The rules use replicated numbers, so nodes leave out the same checkpoints.
 
+/// A small write replaces a page of the file and some of its parents, which is about this many
+/// times its weight.
+const COST_PER_WEIGHT: u64 = 32;
+
 #[derive(Debug)]
 pub(super) struct Worth {
     /// Each timed checkpoint of a state up to this size is worth it.
@@ -28,6 +32,19 @@ impl Worth {
 
     pub(super) const fn state_bytes(&self) -> u64 {
         self.state_bytes
+    }
+
+    /// Returns the size of the state when the last checkpoint began.
+    pub(super) const fn checkpoint_state_bytes(&self) -> u64 {
+        self.stored_bytes
+    }
+
+    /// Returns about how much a checkpoint writes after log of this `weight`.
+    #[inline]
+    pub(super) fn cost(&self, weight: u64) -> u64 {
+        let scattered = weight.saturating_mul(COST_PER_WEIGHT);
+        // A machine that does not tell its size has the size 0.
+        if self.state_bytes == 0 { scattered } else { scattered.min(self.state_bytes) }
     }
 
     /// Makes the next timed checkpoint worth it.

@@ -1,4 +1,4 @@
-//! Reports from the shell: packets, durable writes, log reads, checkpoints, snapshots, disk space.
+//! Reports from the shell: packets, durable writes, log reads, checkpoints and snapshots.
 
 use quorate_driver_api::{Admin, Input, Now};
 use quorate_replicator::{Event as Published, NodeId, RestoreError};
@@ -218,43 +218,5 @@ impl<C: Responders> HostCore<C> {
         self.keep_checkpoint_if_fields_drop();
         self.notify(Event::Installed);
         self.set_aside_if_halted();
-    }
-
-    /// Reports whether the disk is too full to accept more frames.
-    pub fn storage_full(&mut self, full: bool, effects: &mut Effects<C>) {
-        if self.admission.set_storage_full(full) {
-            self.admin.reset_step_down();
-            effects.events.push(Published::Storage { full });
-        }
-    }
-
-    /// Returns by how much the next checkpoints may enlarge their file.
-    pub const fn checkpoint_room(&self) -> u64 {
-        self.checkpoints.schedule.room()
-    }
-
-    /// Sets whether the log could soon take the [room](Self::checkpoint_room) of the checkpoints.
-    /// A large state then no longer raises the log between two of them.
-    pub const fn set_space_tight(&mut self, is_tight: bool) {
-        self.checkpoints.schedule.is_space_tight = is_tight;
-    }
-
-    /// Frees disk space by dropping the older half of the log, regardless of what is retained.
-    ///
-    /// The next turn trims the entries that the stored checkpoint covers, and starts a checkpoint
-    /// for the others. Further calls have no effect until that checkpoint is stored.
-    pub fn reclaim_log(&mut self) {
-        self.checkpoints.schedule.reclaim(self.state.applied());
-    }
-
-    /// Drops the log up to `index`, regardless of what is retained, after a checkpoint covers it.
-    ///
-    /// Only applied entries are dropped. Call this again if `index` is not applied yet.
-    pub fn drop_log_through(&mut self, index: Index) {
-        let (applied, schedule) = (self.state.applied(), &mut self.checkpoints.schedule);
-        if schedule.stored() < index.min(applied) {
-            schedule.request(applied);
-        }
-        schedule.reclaim_through(index.min(applied));
     }
 }

@@ -18,6 +18,7 @@ use super::marker;
 use super::policy::{Action, Facts, Finding, LogStart, Peers, decide};
 use super::voters::VotersFile;
 use crate::command::Command;
+use crate::room::Survey;
 use crate::shared::Shared;
 
 /// How often the node stores its inventory, and looks for findings.
@@ -53,6 +54,8 @@ pub(crate) struct Scrub {
     transport: Option<Arc<dyn Transport>>,
     sources: Sources,
     voters: VotersFile,
+    /// The scrub's thread also measures the disk, because it wakes each second anyway.
+    survey: Survey,
     /// The pause between two scrubs.
     interval: Duration,
     record_at: Duration,
@@ -75,6 +78,7 @@ impl Scrub {
         shared: Arc<Shared>,
         transport: Option<Arc<dyn Transport>>,
         sources: Sources,
+        survey: Survey,
         interval: Duration,
     ) -> Self {
         let interval = if interval.is_zero() { Duration::MAX } else { interval };
@@ -84,6 +88,7 @@ impl Scrub {
             shared,
             transport,
             sources,
+            survey,
             voters: VotersFile::new(Inventory::new(directory.root(), directory.store())),
             interval,
             record_at: Duration::ZERO,
@@ -124,6 +129,9 @@ impl Scrub {
         }
         if self.record_at <= began {
             self.record(began);
+            if let Some(sample) = self.survey.run() {
+                self.shared.inbox.report_to_thread(Command::Measured(sample));
+            }
         }
         self.record_at.min(self.step_at)
     }

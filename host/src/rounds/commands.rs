@@ -8,6 +8,7 @@ use quorate_engine::Packet;
 use super::Rounds;
 use crate::command::{Command, ForGroup};
 use crate::peer_reports::Report;
+use crate::room::Room;
 use crate::snapshots::SnapshotReport;
 use crate::spreads::Groups;
 
@@ -28,12 +29,18 @@ impl Rounds {
                         let is_held = self.shared.log_holds.load(Ordering::SeqCst) > 0
                             || self.shared.status_cache().needs_log.contains(&group);
                         self.groups[group].core.hold_log(is_held);
+                        self.room.iter_mut().for_each(Room::expire);
                     }
+                    ForGroup::Installed(_) => self.room.iter_mut().for_each(Room::expire),
                     _ => {}
                 }
+                let ends_job = matches!(command, ForGroup::JobFinished(_));
                 if self.is_current(group, &command) {
                     self.meter.command(now, group, &command);
                     self.groups[group].handle(now, command);
+                }
+                if ends_job {
+                    self.continue_close(now, group);
                 }
             }
             Command::ProposeSpread(parts, deadline) => {
@@ -71,14 +78,8 @@ impl Rounds {
             Command::MaintainLog(unreadable) => self.drop_unreadable(now, unreadable),
             Command::FetchDamaged(group, fetch) => self.postpone_fetch(now, group, fetch),
             Command::Tick => {}
-            Command::Close => {
-                self.shared.status_cache().closing = true;
-                self.ended = Some(Ok(()));
-                self.schedule.wake_all();
-                for slot in &mut self.groups {
-                    slot.core.close(&mut slot.effects);
-                }
-            }
+            Command::Measured(sample) => self.room.iter_mut().for_each(|it| it.measured(sample)),
+            Command::Close => self.begin_close(now),
         }
     }
 

@@ -58,6 +58,9 @@ impl Rounds {
         if let Some(time) = &mut self.runtime_time {
             time.started(group, effects);
         }
+        if let Some(room) = &mut self.room {
+            room.count(&effects.writes);
+        }
         self.backlog.push(group, effects.writes.drain(..));
         for event in effects.events.drain(..) {
             if let Event::Faulted { group, cause } = &event {
@@ -89,6 +92,9 @@ impl Rounds {
         }
         // Store before installing: a checkpoint from this turn is older than the snapshot.
         if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &mut self.checkpoints) {
+            if self.room.as_ref().is_some_and(|room| room.actions.revokes_pins) {
+                worker.submit(CheckpointWork::RevokePins(group));
+            }
             worker.submit(CheckpointWork::Store(group, job, duties.export, duties.review));
         }
         if let (true, Some(worker)) = (duties.rewinds, &mut self.checkpoints) {

@@ -1,7 +1,7 @@
 //! The limits, groups and tasks that all transfers of a node share.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_replicator::{GroupId, NodeId, Transport};
@@ -33,6 +33,8 @@ pub(super) struct Shared {
     pub(super) closing: watch::Sender<bool>,
     /// Set when a snapshot is refused for lack of space.
     pub(super) lacks_room: Arc<AtomicBool>,
+    /// How much space it has lacked, until the room takes this number and trims the log.
+    pub(super) lacking_bytes: Arc<AtomicU64>,
     state: Mutex<State>,
 }
 
@@ -70,6 +72,7 @@ impl Shared {
             report,
             closing: watch::Sender::new(false),
             lacks_room: Arc::default(),
+            lacking_bytes: Arc::default(),
             state: Mutex::new(state),
         }
     }
@@ -93,6 +96,7 @@ impl Shared {
         let needed = bytes.saturating_add(self.config.free_bytes_min);
         let Some(free) = store.free_bytes().filter(|free| *free < needed) else { return Ok(()) };
         self.lacks_room.store(true, Ordering::Relaxed);
+        self.lacking_bytes.fetch_max(needed - free, Ordering::Relaxed);
         Err(format!(
             "the disk has {free} free bytes, and writing {bytes} more snapshot bytes would leave \
              too few for the log; enlarge the volume"

@@ -8,19 +8,40 @@ use quorate_conformance::until;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Env, Event, Frame, GroupId,
-    MonotonicClock, NodeId, Outcomes, Pair, Replicator, RestoreError, SessionId, ShardKey,
+    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Event, Frame,
+    GroupId, MonotonicClock, NodeId, Outcomes, Pair, Replicator, RestoreError, SessionId, ShardKey,
     StateMachine,
 };
 use quorate_storage::SimDisk;
 use tokio::sync::oneshot;
 
+use crate::cluster::Nodes;
 use crate::counter::{Counter, frame, shard};
 
 /// Longer than any test runs.
 const LONG: Duration = Duration::from_secs(600);
 
 const SESSION: SessionId = SessionId::new([1; 16]);
+
+#[tokio::test]
+async fn closing_node_stores_a_cheap_checkpoint_and_no_other() {
+    for (payload_bytes, frames, is_stored) in [(100, 1, true), (512 << 10, 3, false)] {
+        let (local, counter) = ((Local, LocalConfig::default()), || Box::<Counter>::default() as _);
+        let cluster =
+            Nodes::with_driver(local, 1, Durability::Disk, Box::new(counter)).open().await;
+        let (id, payload) = (NodeId::new(1), vec![7; payload_bytes]);
+        let node = cluster.node(id);
+        node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
+        for serial in 1..=frames {
+            node.propose(frame(SESSION, serial, serial, payload.clone()), LONG).await.unwrap();
+        }
+        let applied = node.status().groups[0].applied;
+        cluster.stop(id).await;
+        let stored = cluster.start(id).await.unwrap().status().groups[0].checkpoint;
+        assert_eq!(stored, if is_stored { applied } else { 0 });
+        cluster.close().await;
+    }
+}
 
 /// Blocks a checkpoint's iterator until the test releases it.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Frame, Health, NodeId,
-    Outcomes, ProposeError, Remedy, Replicator, RestoreError, SessionId, StateMachine,
+    Decision, Driver, Durability, Frame, Health, NodeId, ProposeError, Remedy, Replicator,
+    SessionId,
 };
 use quorate_storage::{Disk as _, LOG_DIR, OpenMode};
 
@@ -118,50 +118,6 @@ async fn raft_node_gives_up_log_kept_for_followers() {
 async fn validator_keeps_accepting_writes() {
     let cluster = QuorumCluster::new(1, FaultModel::Crash, Durability::Disk, counter());
     write_more_than_fits_and_restart(cluster).await;
-}
-
-/// A counter that claims to have a large state.
-#[derive(Debug, Default)]
-struct Large(Counter);
-
-impl StateMachine for Large {
-    fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
-        self.0.apply(batch, outcomes);
-    }
-
-    fn begin_checkpoint(&mut self) -> CheckpointPairs {
-        self.0.begin_checkpoint()
-    }
-
-    fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
-        self.0.restore(reader)
-    }
-
-    fn checkpoint_bytes(&self) -> u64 {
-        64 << 20
-    }
-}
-
-#[tokio::test]
-async fn log_of_a_large_state_grows_only_while_its_checkpoint_would_fit() {
-    for (volume_bytes, is_tight) in [(150 << 20, true), (1 << 30, false)] {
-        let (local, large) = ((Local, LocalConfig::default()), || Box::<Large>::default() as _);
-        let mut cluster = Nodes::with_driver(local, 1, Durability::Disk, Box::new(large));
-        cluster.config.checkpoint.log_bytes = 1 << 20;
-        cluster.config.checkpoint.interval = Duration::from_secs(1 << 30);
-        cluster.config.checkpoint_log_bytes_max = 512 << 20;
-        let cluster = open_on(cluster, Volume::new(volume_bytes)).await;
-        let node = cluster.node(N1);
-        for serial in 1..=3 * SEGMENT_BYTES / FRAME_BYTES {
-            assert!(try_write(&*node, serial).await);
-        }
-        if is_tight {
-            until("a checkpoint", LONG, || node.status(), |it| it.groups[0].checkpoint > 0).await;
-        } else {
-            assert_eq!(node.status().groups[0].checkpoint, 0);
-        }
-        cluster.close().await;
-    }
 }
 
 #[tokio::test]

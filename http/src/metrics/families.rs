@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use quorate::{GroupMetrics, GroupStatus, Health, PeerState, ProblemKind, Role};
+use quorate::{GroupMetrics, GroupStatus, Health, LogHolder, PeerState, ProblemKind, Role};
 
 use super::writer::{Labels, Writer, if_known, label, single};
 use crate::observation::{Observation, apply_lag};
@@ -258,6 +258,35 @@ impl Scrape {
             "quorate_disk_free_bytes",
             "The free space on the disk of the data directory.",
             if_known(metrics.disk_free_bytes),
+        )?;
+        let space = metrics.space;
+        to.gauges(
+            "quorate_checkpoint_bytes",
+            "The space that the checkpoint files take.",
+            single(space.checkpoint_bytes),
+        )?;
+        to.gauges(
+            "quorate_disk_reserved_bytes",
+            "The free space that the node keeps for its next checkpoints.",
+            single(space.reserved_bytes),
+        )?;
+        to.gauges(
+            "quorate_disk_missing_bytes",
+            "How much more disk space the node needs before it takes ordinary writes.",
+            single(space.missing_bytes),
+        )?;
+        let holders = [
+            ("next_checkpoint", LogHolder::NextCheckpoint),
+            ("damaged_checkpoint", LogHolder::DamagedCheckpoint),
+            ("retention", LogHolder::Retention),
+            ("backup", LogHolder::Backup),
+            ("peer", LogHolder::Peer),
+        ];
+        to.gauges(
+            "quorate_log_short_of_space",
+            "Whether the disk had too little room for this holder's log in the last ten minutes.",
+            holders
+                .map(|(name, it)| (label("holder", name), u64::from(space.log_holder == Some(it)))),
         )?;
         to.gauges(
             "quorate_disk_full",

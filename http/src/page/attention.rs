@@ -72,8 +72,8 @@ fn health(health: &Health) -> Option<Finding> {
              and compare their views with `quorate status`."
         }
         Health::StorageFull => {
-            "Enlarge the volume or delete other files; the node recovers by itself. Never delete \
-             files in the data directory."
+            "Enlarge the volume, or delete keys or other files; the node recovers by itself. Never \
+             delete files in the data directory."
         }
         _ => "Read the log of the node, remove the cause, and start the node again.",
     };

@@ -271,7 +271,8 @@ fn corrupt_log_segment_is_refused_and_named() {
         .collect();
     let file = place.write("lines.ndjson", &lines);
     // Use small segments, so that the corrupt one is not the last.
-    let small = place.write("small.toml", "[log]\nsegment_bytes = 8388608\nspares = 1\n");
+    let small = "[log]\nsegment_bytes = 8388608\nspares = 1\n[checkpoint]\ninterval = \"1h\"\n";
+    let small = place.write("small.toml", small);
     let small = ["--config", small.to_str().unwrap()];
     let import = place.import(&file, &small);
     assert_eq!(import.code, 0, "{}", import.err);

@@ -56,6 +56,13 @@ impl Extension for Etcd {
         Some(&Estimates)
     }
 
+    fn is_essential(&self, kind: u16, body: &[u8]) -> bool {
+        match kind {
+            protocol::TXN => decode_body(body).is_ok_and(|txn| has_no_put(&txn)),
+            _ => matches!(kind, protocol::COMPACT | protocol::REVOKE | protocol::KEEP_ALIVE),
+        }
+    }
+
     fn tables(&self) -> &'static [Table] {
         TABLES
     }
@@ -185,4 +192,12 @@ impl Extension for Etcd {
             format!("the row with key {} is invalid for table {table}", key.escape_ascii())
         })
     }
+}
+
+fn has_no_put(txn: &protocol::Txn<'_>) -> bool {
+    txn.then.0.iter().chain(&txn.otherwise.0).all(|step| match step {
+        protocol::Step::Range(_) | protocol::Step::Delete { .. } => true,
+        protocol::Step::Put(_) => false,
+        protocol::Step::Txn(inner) => has_no_put(inner),
+    })
 }

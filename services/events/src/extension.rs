@@ -30,6 +30,10 @@ impl Extension for Events {
         (protocol::APPEND..=protocol::REMOVE_GROUP).contains(&kind)
     }
 
+    fn is_essential(&self, kind: u16, _: &[u8]) -> bool {
+        matches!(kind, protocol::TRIM | protocol::DELETE | protocol::REMOVE_GROUP)
+    }
+
     fn tables(&self) -> &'static [Table] {
         keys::TABLES
     }

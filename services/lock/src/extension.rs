@@ -38,6 +38,11 @@ impl Extension for LockExtension {
         matches!(kind, protocol::RENEW | protocol::KEEP_ALIVE)
     }
 
+    fn is_essential(&self, kind: u16, _: &[u8]) -> bool {
+        use protocol::{CLOCK, END, KEEP_ALIVE, LEAVE, RELEASE, RENEW, REVOKE_LEASE};
+        matches!(kind, RENEW | RELEASE | LEAVE | KEEP_ALIVE | REVOKE_LEASE | CLOCK | END)
+    }
+
     fn tables(&self) -> &'static [Table] {
         const {
             &[

@@ -55,6 +55,10 @@ impl Extension for LimitExtension {
         Permission::ClusterAdmin
     }
 
+    fn is_essential(&self, kind: u16, _: &[u8]) -> bool {
+        kind == KIND
+    }
+
     fn tables(&self) -> &'static [Table] {
         &[]
     }

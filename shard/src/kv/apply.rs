@@ -44,6 +44,16 @@ impl Extension for KvExtension {
         }
     }
 
+    fn is_essential(&self, kind: u16, body: &[u8]) -> bool {
+        match Op::decode_body(kind, body) {
+            Ok(Op::Delete { .. } | Op::DeletePrefix { .. }) => true,
+            Ok(Op::Transaction(Transaction { then, otherwise, .. })) => {
+                !then.iter().chain(&otherwise).any(|op| matches!(op, TransactionOp::Put { .. }))
+            }
+            Ok(Op::Put { .. }) | Err(_) => false,
+        }
+    }
+
     fn tables(&self) -> &'static [Table] {
         const { &[Table::watched(TABLE)] }
     }

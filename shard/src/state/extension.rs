@@ -94,6 +94,10 @@ impl Extension for TypesExtension {
         }
     }
 
+    fn is_essential(&self, kind: u16, _: &[u8]) -> bool {
+        kind == REMOVE
+    }
+
     fn tables(&self) -> &'static [Table] {
         row::TABLES
     }

@@ -42,6 +42,10 @@ impl StateMachine for Recorded {
         self.machines.of(self.group).admits(frame, protocol)
     }
 
+    fn is_essential(&self, frame: &Frame) -> bool {
+        self.machines.of(self.group).is_essential(frame)
+    }
+
     /// A shared machine cannot be lent.
     fn application(&mut self) -> Option<&mut dyn quorate_replicator::application::Application> {
         None

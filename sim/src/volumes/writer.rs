@@ -78,6 +78,7 @@ impl<'a, 'b> Writer<'a, 'b> {
             self.values.insert(key, value);
             return Outcome::Accepted;
         };
+        self.cluster.log(&format!("a write at {id} fails as {:?}", error.kind()));
         self.unknown.extend(error.may_commit().then_some(key));
         sleep(Duration::from_millis(200)).await;
         if error.kind() == ErrorKind::Full { Outcome::DiskFull } else { Outcome::Failed }
@@ -116,8 +117,9 @@ impl<'a, 'b> Writer<'a, 'b> {
     fn disks(&self) -> String {
         let nodes = self.cluster.running.iter().map(|(id, node)| {
             let (health, metrics) = (node.replicator.health(), node.replicator.metrics());
+            let space = metrics.space;
             let (log, free) = (metrics.log_bytes, metrics.disk_free_bytes.unwrap_or_default());
-            format!("; {id} has {log} bytes of log and {free} free, and is {health}")
+            format!("; {id} has {log} bytes of log and {free} free, {space:?}, and is {health}")
         });
         nodes.collect()
     }
@@ -165,6 +167,16 @@ impl<'a, 'b> Writer<'a, 'b> {
         self.cluster.start(id, Program::Usual).await?;
         self.cluster.until_ready().await?;
         self.overwrite(bytes - first).await
+    }
+
+    /// Like [`overwrite`](Self::overwrite), but gives up at a lasting refusal.
+    pub(super) async fn try_to_overwrite(&mut self, bytes: u64) {
+        for _ in 0..bytes / self.log_bytes_of_write() {
+            let key = self.any_key();
+            if !self.insist(key, Some(1), LASTING).await {
+                return;
+            }
+        }
     }
 
     /// Writes new or existing keys until the refusal lasts, which must come within `bytes_max`.

@@ -109,6 +109,12 @@ pub enum CheckpointError {
     /// The operation cannot run while a checkpoint is pinned.
     #[error("the checkpoint is being read: try again when its readers are done")]
     Pinned,
+    /// The store has ended a pin, because it needed the pages.
+    #[error(
+        "newer checkpoints needed the disk space of the one that was being read: try again, and \
+         enlarge the volume if this repeats"
+    )]
+    Revoked,
 }
 
 impl CheckpointError {

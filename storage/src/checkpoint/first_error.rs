@@ -2,10 +2,11 @@
 
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::error::{CheckpointError, INVALID_PAGES};
-use crate::disk::{is_exhausted, is_lost};
+use crate::disk::{is_exhausted, is_lost, lacks_descriptors};
 
 /// Records the first failure, which makes all later operations fail.
 #[derive(Debug, Default)]
@@ -13,6 +14,8 @@ pub(super) struct FirstError {
     cause: OnceLock<Arc<str>>,
     /// The first failure that has shown corrupt content.
     pub(super) damage: OnceLock<String>,
+    /// Whether a full disk has made an operation fail since the last checkpoint was stored.
+    pub(super) is_disk_full: AtomicBool,
 }
 
 impl FirstError {
@@ -32,6 +35,9 @@ impl FirstError {
             _ => false,
         };
         if is_retryable {
+            if matches!(&error, redb::Error::Io(error) if !lacks_descriptors(error)) {
+                self.is_disk_full.store(true, Ordering::Relaxed);
+            }
             return CheckpointError::NoRoom { what: what.to_owned() };
         }
         let is_damage = match &error {

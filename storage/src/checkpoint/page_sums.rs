@@ -27,6 +27,11 @@ impl PageSums {
         self.lock().len() * PAGE_BYTES
     }
 
+    /// Returns the size of the pages that were read or written.
+    pub(super) fn touched_bytes(&self) -> u64 {
+        (self.lock().iter().filter(|sum| **sum != UNKNOWN).count() * PAGE_BYTES) as u64
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<u32>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,10 +1,10 @@
 //! Reading a checkpoint while newer ones are written.
 
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase};
+use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata as _};
 
 use super::database::Database;
 use super::error::{CheckpointError, WRONG_PAIRS};
@@ -13,6 +13,7 @@ use super::meta::{CheckpointMeta, decode_meta};
 use super::seal::{PairsHash, Seal, seal};
 use super::summary::Summary;
 use super::tables::{HOST, MACHINE, META, META_KEY};
+use crate::Index;
 
 /// One of the two tables of pairs.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +24,8 @@ pub(super) enum Table {
 
 /// An immutable view of a checkpoint. Cheap to clone, and usable from any thread.
 ///
-/// The file cannot reclaim the space of a pinned checkpoint.
+/// The file cannot reclaim the space of a pinned checkpoint, unless the store
+/// [revokes](super::CheckpointStore::revoke_older_pins) the pin.
 #[derive(Clone)]
 pub struct Pin {
     inner: Arc<Inner>,
@@ -32,11 +34,47 @@ pub struct Pin {
 struct Inner {
     meta: CheckpointMeta,
     summary: Summary,
+    first_error: Arc<FirstError>,
+    /// `None` once the pin is revoked. A running read keeps its own reference.
+    tables: Mutex<Option<Arc<Tables>>>,
+}
+
+struct Tables {
     machine: ReadOnlyTable<&'static [u8], &'static [u8]>,
     host: ReadOnlyTable<&'static [u8], &'static [u8]>,
-    first_error: Arc<FirstError>,
     // Declared last, so that the tables are dropped before the file is closed.
     _database: Arc<Database>,
+}
+
+/// The pins of a store that are neither dropped nor revoked.
+#[derive(Debug, Default)]
+pub(super) struct Pins(Mutex<Vec<Weak<Inner>>>);
+
+impl Pins {
+    pub(super) fn add(&self, pin: &Pin) {
+        self.live().push(Arc::downgrade(&pin.inner));
+    }
+
+    pub(super) fn any(&self) -> bool {
+        !self.live().is_empty()
+    }
+
+    pub(super) fn revoke_below(&self, index: Index) {
+        let is_older =
+            |pin: &mut Weak<Inner>| pin.upgrade().is_some_and(|it| it.meta.index < index);
+        let older: Vec<_> = self.live().extract_if(.., is_older).collect();
+        older.iter().filter_map(Weak::upgrade).for_each(|pin| *lock(&pin.tables) = None);
+    }
+
+    fn live(&self) -> MutexGuard<'_, Vec<Weak<Inner>>> {
+        let mut pins = lock(&self.0);
+        pins.retain(|pin| pin.strong_count() > 0);
+        pins
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl std::fmt::Debug for Pin {
@@ -63,8 +101,28 @@ impl Pin {
             Some(bytes) => decode_meta(&bytes, path)?,
             None => latest,
         };
-        let inner = Inner { meta, summary, machine, host, first_error, _database: database };
-        Ok(Self { inner: Arc::new(inner) })
+        let tables = Mutex::new(Some(Arc::new(Tables { machine, host, _database: database })));
+        Ok(Self { inner: Arc::new(Inner { meta, summary, first_error, tables }) })
+    }
+
+    fn tables(&self) -> Result<Arc<Tables>, CheckpointError> {
+        lock(&self.inner.tables).clone().ok_or(CheckpointError::Revoked)
+    }
+
+    pub(super) fn check_not_revoked(&self) -> Result<(), CheckpointError> {
+        self.tables().map(drop)
+    }
+
+    /// Returns the size of the pages of both tables. It reads all of them.
+    pub(super) fn tree_bytes(&self) -> Result<u64, CheckpointError> {
+        let tables = self.tables()?;
+        self.inner.first_error.run("measure a checkpoint", || {
+            let both = [tables.machine.stats()?, tables.host.stats()?];
+            Ok(both
+                .iter()
+                .map(|it| it.stored_bytes() + it.metadata_bytes() + it.fragmented_bytes())
+                .sum())
+        })
     }
 
     /// Returns the metadata of the checkpoint.
@@ -96,7 +154,7 @@ impl Pin {
     ///
     /// # Errors
     ///
-    /// [`CheckpointError::Faulted`] if the file cannot be read.
+    /// [`CheckpointError::Faulted`] if the file cannot be read, or [`CheckpointError::Revoked`].
     pub fn read_machine(
         &self,
         from: Bound<&[u8]>,
@@ -184,9 +242,10 @@ impl Pin {
         from: Bound<&[u8]>,
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), CheckpointError> {
+        let tables = self.tables()?;
         let table = match table {
-            Table::Machine => &self.inner.machine,
-            Table::Host => &self.inner.host,
+            Table::Machine => &tables.machine,
+            Table::Host => &tables.host,
         };
         let first_error = &self.inner.first_error;
         first_error.check()?;

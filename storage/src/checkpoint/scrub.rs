@@ -119,6 +119,8 @@ impl CheckpointScan {
     pub(crate) fn step(&mut self) -> Result<bool, CheckpointError> {
         for table in &mut self.tables {
             let read = table.read_chunk();
+            // Without the pin, a write may have reused the pages, which is no damage.
+            self.pin.iter().try_for_each(Pin::check_not_revoked)?;
             if read.map_err(|error| damage(&self.first_error, &self.path).unwrap_or(error))? {
                 return Ok(true);
             }

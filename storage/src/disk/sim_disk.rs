@@ -673,6 +673,11 @@ impl Disk for SimDisk {
         for change in &now {
             apply(change, &mut sim.stable_names, &mut sim.stable_dirs);
         }
+        if sim.changes.is_empty() {
+            // No power cut can bring a removed file back now.
+            let named = BTreeSet::from_iter(sim.names.values().chain(sim.stable_names.values()));
+            sim.files.retain(|id, file| file.handles > 0 || named.contains(id));
+        }
         Ok(())
     }
 

@@ -13,7 +13,7 @@ impl Log {
         if self.recorded_oldest > u64::from(last) {
             return Ok(self.set_aside_through(last));
         }
-        if !self.spares.has_room_for_surplus() && self.release_oldest()? {
+        if self.release_oldest()? {
             return Ok(true);
         }
         if self.active.segment <= last {
@@ -54,6 +54,9 @@ impl Log {
         // Move the newest segment first. Recovery ignores all segments before a missing one, so
         // that move is the commit point.
         let failure = set_aside.take(old.keys().copied().rev().map(segment_name)).err();
+        if failure.is_none() {
+            self.spares.forget(old.len());
+        }
         let state = &mut *self.shared.state();
         let damage = state.damage.as_mut().expect("a segment is damaged");
         match failure {

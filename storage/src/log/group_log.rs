@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use super::SegmentShare;
 use super::format::{Item, Loc, record_bytes};
 use crate::{Index, Record, Tag};
 
@@ -35,6 +36,8 @@ pub(super) struct GroupLog {
 struct Live {
     segment: u32,
     records: u64,
+    /// No record has a higher index.
+    last: Index,
     /// An estimate: dropping a record subtracts the mean size. Exact sizes are not worth storing.
     bytes: u64,
 }
@@ -198,6 +201,16 @@ impl GroupLog {
         self.live_in(segment).map_or(0, |live| live.bytes)
     }
 
+    /// Returns the live records in each segment, given the number of the `active` one.
+    pub(super) fn shares(&self, active: u32) -> Vec<SegmentShare> {
+        let share = |&Live { segment, last, bytes, .. }: &Live| SegmentShare {
+            age: active.saturating_sub(segment).into(),
+            last,
+            bytes,
+        };
+        self.live.iter().map(share).collect()
+    }
+
     fn live_in(&self, segment: u32) -> Option<&Live> {
         let at = self.live.binary_search_by_key(&segment, |live| live.segment).ok()?;
         Some(&self.live[at])
@@ -302,10 +315,12 @@ impl GroupLog {
     /// Records that all notes have moved to the head of `segment`.
     pub(super) fn head_written(&mut self, segment: u32) {
         let mut notes = std::mem::take(&mut self.notes);
-        for (at, note) in notes.values_mut().flatten() {
-            self.drop_live(*at);
-            *at = segment;
-            self.add_live(segment, note.len());
+        for (index, notes) in &mut notes {
+            for (at, note) in notes {
+                self.drop_live(*at);
+                *at = segment;
+                self.add_live(segment, *index, note.len());
+            }
         }
         self.notes = notes;
     }
@@ -342,7 +357,7 @@ impl GroupLog {
             Record::State(state) => self.state = Some(copy(state)),
             Record::Note { index, note } => {
                 if *index >= self.first && !self.is_decided(*index) {
-                    self.add_live(loc.segment, bytes);
+                    self.add_live(loc.segment, *index, bytes);
                     self.notes.entry(*index).or_default().push((loc.segment, copy(note)));
                 }
             }
@@ -364,7 +379,7 @@ impl GroupLog {
             let mut slot = Slot { put: loc, ..Slot::EMPTY };
             slot.set_tag(tag);
             self.slots.push_back(slot);
-            self.add_live(loc.segment, bytes);
+            self.add_live(loc.segment, index, bytes);
             return;
         }
         let Some(slot) = self.slot_mut(index) else { return };
@@ -395,7 +410,7 @@ impl GroupLog {
                 }
             }
         };
-        self.add_live(loc.segment, bytes);
+        self.add_live(loc.segment, index, bytes);
         self.drop_live(old.segment);
     }
 
@@ -428,7 +443,7 @@ impl GroupLog {
         extra.more = Vec::new();
         extra.proof = proof;
         let old = std::mem::replace(&mut extra.decide, loc).segment;
-        self.add_live(loc.segment, bytes);
+        self.add_live(loc.segment, index, bytes);
         self.drop_live(old);
         for loc in void {
             self.drop_live(loc.segment);
@@ -501,9 +516,9 @@ impl GroupLog {
         self.slots.get_mut(at)
     }
 
-    fn add_live(&mut self, segment: u32, bytes: usize) {
+    fn add_live(&mut self, segment: u32, index: Index, bytes: usize) {
         let bytes = bytes as u64;
-        let new = Live { segment, records: 0, bytes: 0 };
+        let new = Live { segment, records: 0, last: 0, bytes: 0 };
         let at = match self.live.back() {
             Some(last) if last.segment == segment => self.live.len() - 1,
             Some(last) if last.segment > segment => {
@@ -518,8 +533,9 @@ impl GroupLog {
                 self.live.len() - 1
             }
         };
-        self.live[at].records += 1;
-        self.live[at].bytes += bytes;
+        let live = &mut self.live[at];
+        (live.records, live.last) = (live.records + 1, live.last.max(index));
+        live.bytes += bytes;
         self.live_bytes += bytes;
     }
 

@@ -6,25 +6,18 @@
 //! A lack of file descriptors usually passes soon, so the log uses its spares up before it refuses.
 //!
 //! A checkpoint frees many segments at once, and a busy log soon needs as many again. Freed
-//! segments thus stay as *surplus* spares while the disk has ample space and the log uses them.
+//! segments thus stay as *surplus* spares while the [`LogLimit`] allows it and the log uses them.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::paths::{LOG_DIR, spare_name, temporary_name};
 use super::shared::Shared;
-use super::{LogConfig, LogError};
+use super::{LogConfig, LogError, LogLimit, LogUsage};
 use crate::disk::{is_exhausted, lacks_descriptors, open_if_exists, remove_if_exists};
 use crate::{Disk, DiskFile, OpenMode};
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
-
-/// Space is low when fewer segments than this would fit beside the spares: one for the log that is
-/// written until a trim takes effect, and one for the checkpoint that the trim needs.
-const HEADROOM_SEGMENTS: u64 = 2;
-
-/// The log keeps surplus spares only while the free space is this many times their size.
-const FREE_PER_SURPLUS: u64 = 4;
 
 /// A preallocated segment. Its file stays open, so that it is usable at the open file limit.
 #[derive(Debug)]
@@ -37,7 +30,7 @@ pub(super) struct Spare {
 #[derive(Clone, Debug)]
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     segment_bytes: u64,
     fill_bytes: usize,
     wanted: usize,
@@ -59,12 +52,18 @@ struct List {
     next: u64,
     /// The fewest spares that were ready since the last call of `remove_unused`.
     fewest: usize,
+    /// The number of segments and ready spares, including one that is being renamed or removed.
+    files: u64,
+    /// The size of the spare that is being filled.
+    filled: u64,
+    limit: LogLimit,
 }
 
-/// Why the log cannot make another spare. If both apply, the greater one counts.
+/// Why the log cannot make another spare. If several apply, the greatest one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Shortage {
     Descriptors,
+    Limit,
     Space,
 }
 
@@ -81,7 +80,7 @@ impl List {
 
     /// Whether the remaining room is only for votes and trims.
     fn is_full(&self) -> bool {
-        self.is_short && (self.cause == Shortage::Space || self.ready.is_empty())
+        self.is_short && (self.cause != Shortage::Descriptors || self.ready.is_empty())
     }
 }
 
@@ -102,6 +101,7 @@ impl Spares {
         ready: Vec<Spare>,
         next: u64,
     ) -> Self {
+        let files = (shared.state().files.len() + ready.len()) as u64;
         Self {
             disk,
             shared,
@@ -115,6 +115,9 @@ impl Spares {
                 cause: Shortage::Space,
                 next,
                 fewest: 0,
+                files,
+                filled: 0,
+                limit: LogLimit::default(),
             })),
         }
     }
@@ -144,24 +147,34 @@ impl Spares {
         self.list().ready.len() < self.wanted
     }
 
-    /// Whether the disk is nearly full once all spares exist; `false` if its free space is unknown.
-    pub(super) fn is_space_low(&self) -> bool {
-        self.lacks_room(HEADROOM_SEGMENTS)
-    }
-
-    /// Whether the disk reports too little space for the missing spares and `more` segments.
-    fn lacks_room(&self, more: u64) -> bool {
-        let missing = self.wanted.saturating_sub(self.ready().0) as u64;
-        let needed = missing.saturating_add(more).saturating_mul(self.segment_bytes);
-        self.disk.free_bytes().is_some_and(|free| free < needed)
-    }
-
-    /// Marks the disk as full if it reports too little space for the missing spares. Filling them
-    /// would find that out too, but only after a while.
-    pub(super) fn check_space(&self) {
-        if self.lacks_room(0) {
-            self.list().run_short(Shortage::Space);
+    pub(super) fn usage(&self) -> LogUsage {
+        let segments = self.shared.state().files.len() as u64;
+        let list = self.list();
+        LogUsage {
+            bytes: list.files * self.segment_bytes + list.filled,
+            segments,
+            spares: list.ready.len() as u64,
+            is_disk_full: list.is_short && list.cause == Shortage::Space,
         }
+    }
+
+    pub(super) fn limit(&self) -> LogLimit {
+        self.list().limit
+    }
+
+    pub(super) fn set_limit(&self, limit: LogLimit) {
+        self.list().limit = limit;
+    }
+
+    /// Records that `count` files no longer belong to the log.
+    pub(super) fn forget(&self, count: usize) {
+        self.list().files -= count as u64;
+    }
+
+    /// Returns the free space of the disk, in bytes and in segments beside the missing spares.
+    pub(super) fn free(&self) -> Option<(u64, u64)> {
+        let (free, missing) = (self.disk.free_bytes()?, self.wanted.saturating_sub(self.ready().0));
+        Some((free, (free / self.segment_bytes).saturating_sub(missing as u64)))
     }
 
     /// Takes a spare, and creates one if none is ready.
@@ -178,6 +191,7 @@ impl Spares {
                         return Ok(spare);
                     }
                     // The next start removes it, if it exists.
+                    self.forget(1);
                     let finding = format!("{} is truncated or missing", spare.name);
                     self.shared
                         .state()
@@ -214,9 +228,17 @@ impl Spares {
     fn fill(&self, bytes: usize, wanted: usize) -> Result<bool, LogError> {
         let mut preparing = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
         // Another thread may just have made one.
-        if self.list().ready.len() >= wanted {
+        let mut list = self.list();
+        if list.ready.len() >= wanted {
             return Ok(true);
         }
+        if list.files >= list.limit.files_max {
+            // The limit now explains a disk that was full before.
+            (list.is_short, list.cause) = (true, Shortage::Limit);
+            drop(list);
+            return self.remove_unfinished(&mut preparing).map(|()| false);
+        }
+        drop(list);
         match self.try_fill(&mut preparing, bytes) {
             Ok(()) => Ok(true),
             Err((_, error)) if is_exhausted(&error) => {
@@ -238,7 +260,7 @@ impl Spares {
     fn remove_unfinished(&self, slot: &mut Option<Preparing>) -> Result<(), LogError> {
         let Some(Preparing { name, file, .. }) = slot.take() else { return Ok(()) };
         drop(file);
-        self.remove(&name)
+        self.remove(&name).map(|()| self.list().filled = 0)
     }
 
     fn fault(&self, what: &str, error: &io::Error) -> LogError {
@@ -266,6 +288,7 @@ impl Spares {
             let now = (until - preparing.filled).min(ZEROS.len() as u64);
             preparing.file.write_at(preparing.filled, &ZEROS[..now as usize]).map_err(failed)?;
             preparing.filled += now;
+            self.list().filled = preparing.filled;
         }
         // Each slice is synced, so that the last sync does not keep the disk busy for long.
         preparing.file.sync().map_err(failed)?;
@@ -275,7 +298,9 @@ impl Spares {
             self.disk.rename(&preparing.name, &name).map_err(failed)?;
             preparing.name.clone_from(&name);
             self.disk.sync_dir(LOG_DIR).map_err(failed)?;
-            self.list().add(Spare { name, file: Arc::clone(&preparing.file) }, self.wanted);
+            let mut list = self.list();
+            (list.files, list.filled) = (list.files + 1, 0);
+            list.add(Spare { name, file: Arc::clone(&preparing.file) }, self.wanted);
             *slot = None;
         }
         Ok(())
@@ -289,8 +314,12 @@ impl Spares {
 
     /// Keeps a released segment as a spare if there is a use for it, or removes it.
     pub(super) fn recycle(&self, old: Spare) -> Result<(), LogError> {
-        if !self.is_whole(&old) || !(self.wants_more() || self.has_room_for_surplus()) {
-            return self.remove(&old.name);
+        let has_use = {
+            let list = self.list();
+            list.ready.is_empty() || self.may_keep(&list, list.ready.len() + 1)
+        };
+        if !has_use || !self.is_whole(&old) {
+            return self.discard(old);
         }
         let name = spare_name(self.next_number());
         self.disk
@@ -301,28 +330,49 @@ impl Spares {
         Ok(())
     }
 
-    pub(super) fn has_room_for_surplus(&self) -> bool {
-        let segments = FREE_PER_SURPLUS * (self.ready().0 as u64 + HEADROOM_SEGMENTS);
-        self.disk.free_bytes().is_some_and(|free| free / self.segment_bytes >= segments)
+    /// Whether the limit allows the present files, with this many `spares` among them.
+    fn may_keep(&self, list: &List, spares: usize) -> bool {
+        list.files <= list.limit.files_max
+            && (spares <= self.wanted || spares as u64 <= list.limit.spares_max)
     }
 
-    /// Removes the surplus that the log has not needed since the last call, or all of it if the
-    /// disk has filled up.
+    /// Removes one spare that the limit no longer allows. Returns whether there was one.
+    pub(super) fn remove_excess(&self) -> Result<bool, LogError> {
+        let excess = {
+            let mut list = self.list();
+            let ready = list.ready.len();
+            let is_needed = list.limit.needs_a_spare && list.files > list.limit.files_max;
+            let least = if is_needed { 1 } else { self.wanted };
+            if ready <= least || self.may_keep(&list, ready) {
+                return Ok(false);
+            }
+            list.fewest = list.fewest.min(ready - 1);
+            list.ready.remove(0)
+        };
+        self.discard(excess).map(|()| true)
+    }
+
+    /// Removes the surplus that the log has not needed since the last call.
     pub(super) fn remove_unused(&self) -> Result<(), LogError> {
         if !self.wants_more() {
             // A freed segment may have taken the place of the spare that was being filled.
             let mut preparing = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
             self.remove_unfinished(&mut preparing)?;
         }
-        let has_room = self.has_room_for_surplus();
         let unused: Vec<_> = {
             let mut list = self.list();
-            let idle = if has_room { list.fewest } else { list.ready.len() };
+            let idle = list.fewest;
             let unused = list.ready.drain(..idle.saturating_sub(self.wanted)).collect();
             list.fewest = list.ready.len();
             unused
         };
-        unused.into_iter().try_for_each(|spare| self.remove(&spare.name))
+        unused.into_iter().try_for_each(|spare| self.discard(spare))
+    }
+
+    fn discard(&self, Spare { name, file }: Spare) -> Result<(), LogError> {
+        // An open file would keep its space.
+        drop(file);
+        self.remove(&name).map(|()| self.forget(1))
     }
 
     /// Removes a file durably.
@@ -369,6 +419,7 @@ mod tests {
     fn freed_segments_are_reused_until_they_go_unused() {
         let disk = SimDisk::new(1);
         let mut log = open(&disk);
+        log.space().set_limit(LogLimit { spares_max: 100, ..LogLimit::default() });
         let files = || disk.list(LOG_DIR).unwrap().len();
         let after = |log: &mut Log, segments| {
             fill_and_trim(log, segments);
@@ -427,14 +478,25 @@ mod tests {
     }
 
     #[test]
-    fn surplus_needs_ample_space() {
+    fn log_gives_back_its_surplus_and_is_full_at_its_limit() {
         let disk = SimDisk::new(1);
         let mut log = open(&disk);
+        let limit = |log: &mut Log, files_max, spares_max| {
+            log.space().set_limit(LogLimit { files_max, spares_max, ..LogLimit::default() });
+            while log.maintain().unwrap() {}
+            let usage = log.space().usage();
+            assert_eq!((usage.bytes, usage.is_disk_full), (disk.used(), false));
+            log.spares.ready()
+        };
+        limit(&mut log, 100, 100);
         fill_and_trim(&mut log, 10);
-        disk.set_capacity(Some(2 * disk.used()));
-        log.spares.remove_unused().unwrap();
-        assert_eq!(log.spares.ready(), (2, false));
-        fill_and_trim(&mut log, 10);
-        assert_eq!(log.spares.ready(), (2, false));
+        assert_eq!(limit(&mut log, 100, 5), (5, false));
+        assert_eq!(limit(&mut log, 4, 5), (3, false));
+        assert_eq!(limit(&mut log, 3, 0), (2, false));
+        log.begin_segment().unwrap();
+        assert!(!log.spares.prepare().unwrap());
+        assert_eq!(log.spares.ready(), (1, true));
+        log.write_head_if_missing().unwrap();
+        assert_eq!(limit(&mut log, 3, 0), (2, false), "the old segment is the new spare");
     }
 }

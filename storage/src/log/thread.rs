@@ -12,6 +12,7 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -46,6 +47,8 @@ pub struct LogThread {
     reader: LogReader,
     spares: Spares,
     flush_latency: Option<Duration>,
+    /// The active segment at the last call of `take_low_space`.
+    checked_segment: AtomicU32,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -75,9 +78,6 @@ struct State {
     wants_fill: bool,
     /// Whether the writer should also commit the writes that requested no flush.
     wants_flush: bool,
-    low_space: bool,
-    /// The free space on the disk when the last segment began, until it is taken.
-    free_bytes: Option<u64>,
     health: Health,
     /// The writer's result, once it has exited.
     ended: Option<Result<(), LogError>>,
@@ -109,8 +109,6 @@ impl LogThread {
         on_durable: OnDurable,
         on_flush: OnFlush,
     ) -> std::io::Result<Self> {
-        // A node that starts on a full disk must not report that it is ready.
-        log.spares.check_space();
         let shared = Arc::new(Queue {
             state: Mutex::new(State {
                 waiting: LogQueue::new(&log),
@@ -118,8 +116,6 @@ impl LogThread {
                 closing: false,
                 wants_fill: true,
                 wants_flush: false,
-                low_space: false,
-                free_bytes: None,
                 health: log.health(),
                 ended: None,
             }),
@@ -129,6 +125,7 @@ impl LogThread {
             release_interval: log.config.release_interval,
         });
         let (reader, flush_latency) = (log.reader(), log.flush_latency());
+        let checked_segment = AtomicU32::new(log.active.segment);
         let (spares, log_state) = (log.spares.clone(), Arc::clone(&log.shared));
         let (queue, to_fill) = (Arc::clone(&shared), spares.clone());
         let filler = std::thread::Builder::new()
@@ -146,7 +143,14 @@ impl LogThread {
                 return Err(error);
             }
         };
-        Ok(Self { shared, reader, spares, flush_latency, threads: vec![writer, filler] })
+        Ok(Self {
+            shared,
+            reader,
+            spares,
+            flush_latency,
+            checked_segment,
+            threads: vec![writer, filler],
+        })
     }
 
     /// Returns a reader of the durable entries.
@@ -172,14 +176,17 @@ impl LogThread {
     }
 
     /// Whether the log has started a segment on a nearly full disk since the last call.
+    #[deprecated(note = "use `Log::space`")]
     pub fn take_low_space(&self) -> bool {
-        std::mem::take(&mut self.shared.state().low_space)
+        let active = self.reader.shared.state().files.keys().next_back().copied().unwrap_or(0);
+        self.checked_segment.swap(active, Ordering::Relaxed) != active
+            && self.spares.free().is_some_and(|(_, segments)| segments < 2)
     }
 
-    /// Returns the free space on the disk, if the log has started a segment since the last call.
-    /// Unlike the disk itself, this answers at once.
+    /// Returns the free space on the disk.
+    #[deprecated(note = "use `Disk::free_bytes`")]
     pub fn take_free_bytes(&self) -> Option<u64> {
-        self.shared.state().free_bytes.take()
+        self.spares.free().map(|(bytes, _)| bytes)
     }
 
     /// Returns a handle that reports whether the disk is stalled.
@@ -226,6 +233,11 @@ impl LogThread {
     pub fn maintain(&self) {
         self.shared.state().wants_flush = true;
         self.shared.work.notify_one();
+        // A higher limit ends the pause of the filler. A full disk does not, because each attempt
+        // briefly takes all free space.
+        if !self.spares.usage().is_disk_full {
+            self.shared.fill.notify_one();
+        }
     }
 
     /// Commits all submitted writes, marks the end of the log, and joins the threads.
@@ -265,22 +277,11 @@ struct Writer {
     feed: LogFeed,
     /// Whether segment maintenance has more work.
     more: bool,
-    /// The segment that was active at the last `note`: low space is reported once per segment.
-    checked_segment: u32,
 }
 
 impl Writer {
     fn new(log: Log, queue: Arc<Queue>, on_durable: OnDurable, on_flush: OnFlush) -> Self {
-        let checked_segment = log.active.segment;
-        Self {
-            log,
-            queue,
-            on_durable,
-            on_flush,
-            feed: LogFeed::default(),
-            more: true,
-            checked_segment,
-        }
+        Self { log, queue, on_durable, on_flush, feed: LogFeed::default(), more: true }
     }
 
     fn run(mut self) {
@@ -362,12 +363,7 @@ impl Writer {
 
     /// Publishes the log's status to the submitters and the filler.
     fn note(&mut self, closing: bool) {
-        let segment = self.log.active.segment;
-        let rotated = std::mem::replace(&mut self.checked_segment, segment) != segment;
-        let free_bytes = rotated.then(|| self.log.disk.free_bytes()).flatten();
         let mut state = self.queue.state();
-        state.free_bytes = free_bytes.or(state.free_bytes);
-        state.low_space |= rotated && self.log.low_space;
         self.feed.note(&self.log, &mut state.waiting);
         state.health = self.log.health();
         if !closing && self.log.spares.wants_more() && !state.wants_fill {
@@ -455,9 +451,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{
-        Body, Disk as _, Entry, LOG_DIR, LogConfig, LogMode, Opening, RealDisk, SimDisk, Tag,
-    };
+    use crate::{Body, Disk as _, Entry, LOG_DIR, LogConfig, LogMode, Opening, SimDisk, Tag};
 
     fn opening() -> Opening {
         let floors = Default::default();
@@ -482,8 +476,6 @@ mod tests {
             closing: false,
             wants_fill,
             wants_flush: false,
-            low_space: false,
-            free_bytes: None,
             health: Health::Ok,
             ended: None,
         };
@@ -495,22 +487,6 @@ mod tests {
             stall,
             release_interval: Duration::from_secs(60),
         }
-    }
-
-    #[test]
-    fn full_disk_is_known_before_the_filler_runs() {
-        let directory = tempfile::tempdir().unwrap();
-        let disk = Arc::new(RealDisk::new(directory.path()));
-        // No disk has room for these.
-        let config = LogConfig { spares: usize::MAX, ..LogConfig::small() };
-        let (log, _) = Log::open(disk, config, &opening()).unwrap();
-        let spares = log.spares.clone();
-        let paused_filler = spares.preparing.lock().unwrap();
-        let thread = LogThread::start(log, Box::new(|_| {})).unwrap();
-        let health = thread.health();
-        thread.shared.state().closing = true;
-        drop(paused_filler);
-        assert_eq!(health, Health::Full);
     }
 
     #[test]

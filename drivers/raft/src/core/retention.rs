@@ -39,15 +39,15 @@ impl Core {
         if self.members.list().len() > 1 {
             below = below.min(self.store().start_of_tail(self.config.catch_up_bytes));
         }
-        self.trim(below, out);
-    }
-
-    /// Trims checkpointed entries, except those that a follower needs after its snapshot.
-    pub(crate) fn trim(&mut self, mut below: Index, out: &mut Output) {
         if let Some(needed) = self.first_needed_after_snapshots() {
             let limit = self.store().start_of_tail(self.config.snapshot_catch_up_bytes);
             below = below.min(needed.max(limit));
         }
+        self.trim(below, out);
+    }
+
+    /// Trims checkpointed entries, also if a follower needs them.
+    pub(crate) fn trim(&mut self, below: Index, out: &mut Output) {
         if below > self.log_first && below <= self.applied + 1 {
             self.log_first = below;
             self.raw.mut_store().trim(below - 1);

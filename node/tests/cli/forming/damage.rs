@@ -89,7 +89,8 @@ fn single_node_that_has_lost_its_last_write_goes_on_only_after_a_recovery() {
     let place = TestDir::new();
     let run = |line: &str| {
         let mut command = place.bare();
-        command.args(line.split(' '));
+        // No closing checkpoint may have the last write.
+        command.args(line.split(' ')).env("QUORATE_CHECKPOINT_INTERVAL", "1h");
         Ended::of(command)
     };
     let [segment, note] =

@@ -1,0 +1,100 @@
+//! The core's part in sharing the disk: what the group claims, and what it gives up.
+
+use quorate_driver_api::Now;
+use quorate_replicator::Event;
+use quorate_storage::Index;
+
+use super::HostCore;
+use crate::calls::responders::Responders;
+use crate::checkpoints::space::{SpaceClaim, Urgency};
+use crate::effects::Effects;
+
+impl<C: Responders> HostCore<C> {
+    /// Returns what the group needs of the disk.
+    pub fn space_claim(&mut self, now: Now) -> SpaceClaim {
+        let has_commands = self.state.application().is_some_and(|it| it.would_replay());
+        let mut claim = self.checkpoints.schedule.claim(self.state.applied(), has_commands, now);
+        // The members compare the checkpoints of an application.
+        claim.is_checkpoint_outdated &= !self.has_application;
+        // Log only stays for a peer if the engine has been asked to trim it, and has not.
+        let is_held = !self.engine.has_inputs() && self.log.first() < claim.peers_below;
+        if !(is_held && self.status.has_others()) {
+            claim.peers_below = 0;
+        }
+        claim
+    }
+
+    /// Reports that the running checkpoint did not fit, and that the shell adds its pairs to the
+    /// next one, which is due at once.
+    pub fn checkpoint_superseded(&mut self) {
+        self.checkpoints.schedule.supersede(self.state.applied());
+    }
+
+    /// Brings the next checkpoint forward, and trims the log through an index, whatever it is kept
+    /// for. The trim never passes the stored checkpoint. Returns whether a turn must follow.
+    pub fn make_room(&mut self, urgency: Urgency, trim_through: Index) -> bool {
+        let schedule = &mut self.checkpoints.schedule;
+        let through = trim_through.min(schedule.stored());
+        let trims = through >= self.log.first();
+        if trims {
+            schedule.reclaim_through(through);
+        }
+        schedule.hurry(urgency, self.state.applied()) || trims
+    }
+
+    /// Reports whether the disk is too full to accept more frames.
+    pub fn storage_full(&mut self, full: bool, effects: &mut Effects<C>) {
+        if self.admission.set_storage_full(full) {
+            self.admin.reset_step_down();
+            effects.events.push(Event::Storage { full });
+        }
+    }
+
+    /// Sets whether a full disk still accepts the frames of sessions, and those that the state
+    /// machine calls [essential](quorate_replicator::StateMachine::is_essential).
+    pub const fn allow_essential_frames(&mut self, is_allowed: bool) {
+        self.admission.allows_essential = is_allowed;
+    }
+
+    /// Makes a checkpoint due if the group has changed, and storing that is cheap. Returns whether
+    /// it did. Call this when the node begins to close.
+    pub fn checkpoint_before_close(&mut self) -> bool {
+        // After an edit, a member with types could store a value that the others do not have.
+        let has_types = self.has_application && !self.state.has_database();
+        !has_types
+            && self.can_advance()
+            && self.condition().is_serving()
+            && self.checkpoints.schedule.request_if_cheap(self.state.applied())
+    }
+
+    /// Returns by how much the next checkpoints may enlarge their file.
+    #[deprecated(note = "use `space_claim`")]
+    pub const fn checkpoint_room(&self) -> u64 {
+        self.checkpoints.schedule.state_bytes().saturating_mul(3)
+    }
+
+    /// Sets whether a large state must not raise the log between two checkpoints.
+    #[deprecated(note = "use `make_room`")]
+    pub const fn set_space_tight(&mut self, is_tight: bool) {
+        self.checkpoints.schedule.is_space_tight = is_tight;
+    }
+
+    /// Frees disk space by dropping the older half of the log, regardless of what is retained.
+    ///
+    /// The next turn trims the entries that the stored checkpoint covers, and starts a checkpoint
+    /// for the others. Further calls have no effect until that checkpoint is stored.
+    pub fn reclaim_log(&mut self) {
+        self.checkpoints.schedule.reclaim(self.state.applied());
+    }
+
+    /// Drops the log up to `index`, regardless of what is retained, after a checkpoint covers it.
+    ///
+    /// Only applied entries are dropped. Call this again if `index` is not applied yet.
+    pub fn drop_log_through(&mut self, index: Index) {
+        let (applied, schedule) = (self.state.applied(), &mut self.checkpoints.schedule);
+        if schedule.stored() < index.min(applied) {
+            schedule.request(applied);
+        }
+        schedule.reclaim_through(index.min(applied));
+    }
+}

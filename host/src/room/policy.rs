@@ -1,0 +1,361 @@
+//! Decides who gets the disk. It has no clock and does no I/O.
+//!
+//! ```text
+//!   |<--------------------------------- capacity --------------------------------->|
+//!   | checkpoint files | reserve | covered log | uncovered log | spares |  slack   |
+//!                                |<------------------ log room ------------------->|
+//! ```
+//!
+//! Only a checkpoint lets a node trim its log, so the *reserve* for the next checkpoints comes
+//! first, and the log gets the rest. As the slack shrinks, these yield in order:
+//!
+//! 1. Surplus spares, and files outside the log and the checkpoints.
+//! 2. The distance between two checkpoints.
+//! 3. Pins on older checkpoints.
+//! 4. The oldest log, whether a peer or a backup needs it. Retained log yields only if the
+//!    configuration allows it. The log that must rebuild a damaged checkpoint never does.
+//! 5. Ordinary writes.
+//! 6. Essential writes, when the log is down to its last spare.
+
+use quorate_engine::{SpaceClaim, Urgency};
+use quorate_replicator::{LogHolder, SpaceMetrics};
+use quorate_storage::{CheckpointSpace, Index, LogLimit, LogUsage, SegmentShare};
+
+/// The slack that trims keep, in segments: the log goes on while a trim takes effect.
+const SLACK_SEGMENTS: u64 = 2;
+
+/// Other files leave the log this many segments beside its spares.
+const USUAL_SEGMENTS: u64 = 14;
+
+/// The log keeps one surplus spare for this many segments of slack.
+const SLACK_PER_SURPLUS: u64 = 5;
+
+/// A group's log is negligible up to this part of a segment.
+const NEGLIGIBLE_PARTS: u64 = 128;
+
+/// The disk, and the settings that all groups share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Volume {
+    /// The free space, plus the log and the checkpoint files. `None` if it is unknown.
+    pub(crate) capacity: Option<u64>,
+    pub(crate) segment_bytes: u64,
+    /// The configured number of spares.
+    pub(crate) spares: u64,
+    pub(crate) log: LogUsage,
+    pub(crate) may_trim_retained: bool,
+    pub(crate) is_backup_running: bool,
+    /// How much more free space an offered snapshot needs.
+    pub(crate) snapshot_lacks: u64,
+}
+
+/// What one group needs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Claim {
+    pub(crate) core: SpaceClaim,
+    pub(crate) file: CheckpointSpace,
+    /// Whether the log is the only intact copy of the state.
+    pub(crate) needs_log: bool,
+}
+
+impl Claim {
+    fn peak(&self) -> u64 {
+        self.file.peak_bytes(self.core.growth_bytes)
+    }
+
+    fn pinned_gain(&self) -> u64 {
+        let gain = self.file.pinned_peak_bytes(self.core.growth_bytes) - self.peak();
+        if self.file.is_pinned { gain } else { 0 }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Actions {
+    pub(crate) limit: LogLimit,
+    /// What each group must do. It is empty while space is ample.
+    pub(crate) groups: Vec<GroupActions>,
+    /// Whether each checkpoint must first revoke the pins on older ones.
+    pub(crate) revokes_pins: bool,
+    /// Whether the estimates of the checkpoints must be exact.
+    pub(crate) counts_pages: bool,
+    /// Whether a node that refuses ordinary writes takes the essential ones.
+    pub(crate) allows_essential: bool,
+    pub(crate) space: SpaceMetrics,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GroupActions {
+    pub(crate) urgency: Urgency,
+    pub(crate) trim_through: Index,
+    /// Whether a newer checkpoint should take the place of the one that does not fit.
+    pub(crate) supersedes: bool,
+}
+
+/// Decides for all groups of a node. `shares` returns where the log of a group is. It is called
+/// only if space is not ample.
+pub(crate) fn decide(
+    volume: &Volume,
+    claims: &[Claim],
+    shares: impl Fn(usize) -> Vec<SegmentShare>,
+) -> Actions {
+    let (budget, Volume { spares, log, .. }) = (Budget::of(volume, claims), *volume);
+    let release = budget.segments_to_release();
+    let mut actions = Actions {
+        limit: budget.limit(release),
+        groups: Vec::new(),
+        revokes_pins: budget.revokes_pins(),
+        counts_pages: volume.capacity.is_some() && !budget.is_roomy,
+        allows_essential: log.spares >= spares.saturating_sub(1).min(1),
+        space: budget.metrics(),
+    };
+    let is_ample = release == 0
+        && actions.space.missing_bytes == 0
+        && budget.urgency(log.segments, budget.growth, log.segments) == Urgency::Usual;
+    if is_ample {
+        return actions;
+    }
+
+    let group = |(number, claim): (usize, &Claim)| GroupLog::new(*claim, shares(number), volume);
+    let groups = Vec::from_iter(claims.iter().enumerate().map(group));
+    // The segments that no trim can free now.
+    let held = 1 + groups.iter().map(|it| it.age_above(it.yields_through)).max().unwrap_or(0);
+    actions.space.missing_bytes = budget.missing(held);
+    let is_refusing = actions.space.missing_bytes > 0;
+    if release > 0 || is_refusing {
+        let first = |group: &&GroupLog| group.shares.first().map(|it| (it.age, it.bytes));
+        actions.space.log_holder = groups.iter().max_by_key(first).and_then(|it| it.holder(volume));
+    }
+
+    let oldest = log.segments.saturating_sub(1);
+    let limit = &mut actions.limit;
+    // A few retained records of a quiet group must not keep the segments of the busy ones.
+    limit.is_short |= groups.iter().any(|it| {
+        it.age_above(it.yields_through) == oldest && it.age_above(it.claim.core.covered) < oldest
+    });
+    // The way out of an exhausted log may itself need room in the log, which the reserve lends. A
+    // follower applies entries only once the record of their commit is stored behind them. And a
+    // trim leaves the last height of a validator, which the log must copy forward.
+    let unapplied = groups.iter().map(|it| it.age_above(it.claim.core.applied)).max().unwrap_or(0);
+    if log.spares == 0 && release > 0 && !budget.is_stuck && (unapplied > 0 || held < log.segments)
+    {
+        limit.files_max = limit.files_max.saturating_add(unapplied + spares);
+    }
+
+    let for_group = |group: &GroupLog| {
+        let released = group.shares.iter().filter(|it| it.age + release > oldest);
+        let through = released.map(|it| it.last).max().unwrap_or(0);
+        let SpaceClaim { covered, growth_bytes, has_shrunk, .. } = group.claim.core;
+        let growth = if growth_bytes > 0 { budget.growth } else { 0 };
+        let urgency = match budget.urgency(group.age_above(covered), growth, held) {
+            _ if through > covered => Urgency::Now,
+            // Only a checkpoint shows how much the deletes have freed.
+            _ if is_refusing && has_shrunk => Urgency::Now,
+            // Under a pin, each further checkpoint enlarges the file.
+            Urgency::Soon if group.claim.file.is_pinned => Urgency::Usual,
+            urgency => urgency,
+        };
+        let Claim { core, file, .. } = group.claim;
+        let supersedes = file.is_disk_full && core.is_checkpoint_outdated;
+        GroupActions { urgency, trim_through: through.min(group.yields_through), supersedes }
+    };
+    actions.groups = groups.iter().map(for_group).collect();
+    actions
+}
+
+/// Returns the free space that a copy must leave, so that the node can still take writes. A copy
+/// may hold the only good data, so it gets more than [`SpaceMetrics::wanted_bytes`] would leave it.
+pub(crate) fn needed_free_bytes(volume: &Volume, actions: &Actions) -> u64 {
+    let files = volume.log.segments + volume.spares + SLACK_SEGMENTS + 1;
+    let for_log = (files * volume.segment_bytes).saturating_sub(volume.log.bytes);
+    actions.space.reserved_bytes.saturating_add(for_log)
+}
+
+/// The claim of a group, and where its records are.
+struct GroupLog {
+    claim: Claim,
+    shares: Vec<SegmentShare>,
+    /// The index through which the log may be trimmed now.
+    yields_through: Index,
+}
+
+impl GroupLog {
+    fn new(mut claim: Claim, shares: Vec<SegmentShare>, volume: &Volume) -> Self {
+        // A little log without frames counts as covered. The log copies it forward, which takes
+        // less space than the checkpoint file of an unused group.
+        let core = &mut claim.core;
+        let uncovered = shares.iter().filter(|it| it.last > core.covered).map(|it| it.bytes);
+        if core.is_unchanged && uncovered.sum::<u64>() <= volume.segment_bytes / NEGLIGIBLE_PARTS {
+            core.covered = core.applied;
+        }
+        let yields_through = match (claim.needs_log, volume.may_trim_retained) {
+            (true, _) => 0,
+            (false, true) => core.covered,
+            (false, false) => core.covered.min(core.retained_from.saturating_sub(1)),
+        };
+        Self { claim, shares, yields_through }
+    }
+
+    /// Returns the age of the oldest segment with a record above `index`, or 0 without one.
+    fn age_above(&self, index: Index) -> u64 {
+        self.shares.iter().find(|share| share.last > index).map_or(0, |share| share.age)
+    }
+
+    /// Returns why the log still has the group's oldest records, or `None` if nothing needs them.
+    fn holder(&self, volume: &Volume) -> Option<LogHolder> {
+        let (index, core) = (self.shares.first()?.last, self.claim.core);
+        Some(match index {
+            _ if self.claim.needs_log => LogHolder::DamagedCheckpoint,
+            _ if index > core.covered => LogHolder::NextCheckpoint,
+            _ if index >= core.retained_from => LogHolder::Retention,
+            _ if volume.is_backup_running => LogHolder::Backup,
+            _ if index < core.peers_below => LogHolder::Peer,
+            _ => return None,
+        })
+    }
+}
+
+/// The sums over all groups, in bytes.
+struct Budget<'a> {
+    volume: &'a Volume,
+    capacity: u64,
+    /// The checkpoint files now, and after the next checkpoints.
+    files: u64,
+    peaks: u64,
+    /// The part of `peaks` that the growth of the states causes.
+    growth: u64,
+    /// The part of `peaks` that the files could give back, were they rewritten.
+    waste: u64,
+    /// What pins may add to `peaks`.
+    pinned: u64,
+    log_room: u64,
+    /// Whether the checkpoints would fit even if their estimates were far too low.
+    is_roomy: bool,
+    /// Whether a checkpoint has met a full disk.
+    is_stuck: bool,
+}
+
+impl<'a> Budget<'a> {
+    fn of(volume: &'a Volume, claims: &[Claim]) -> Self {
+        let sum = |part: fn(&Claim) -> u64| claims.iter().map(part).fold(0, u64::saturating_add);
+        let (capacity, peaks) = (volume.capacity.unwrap_or(u64::MAX), sum(Claim::peak));
+        let log_room = capacity.saturating_sub(peaks);
+        let usual = volume.log.bytes + USUAL_SEGMENTS * volume.segment_bytes;
+        let is_roomy =
+            volume.capacity.is_some() && log_room.saturating_sub(usual) / 2 >= peaks.max(1);
+        Self {
+            volume,
+            capacity,
+            files: sum(|claim| claim.file.file_bytes),
+            peaks,
+            growth: peaks - sum(|claim| claim.file.peak_bytes(0)),
+            waste: sum(|claim| claim.file.file_bytes.saturating_sub(3 * claim.file.tree_bytes)),
+            pinned: sum(Claim::pinned_gain),
+            log_room,
+            is_roomy,
+            // With much free space, the cause is a limit on the size of a file, and no trim helps.
+            is_stuck: !is_roomy && claims.iter().any(|claim| claim.file.is_disk_full),
+        }
+    }
+
+    const fn reserve(&self) -> u64 {
+        self.peaks - self.files
+    }
+
+    fn limit(&self, release: u64) -> LogLimit {
+        let Volume { segment_bytes, spares, log, .. } = *self.volume;
+        let mut limit = LogLimit::default();
+        limit.is_short = release > 0;
+        if self.volume.capacity.is_some() {
+            let surplus = self.slack(log.segments) / segment_bytes / SLACK_PER_SURPLUS;
+            // Half a segment stays for small files, such as the inventory and the notes.
+            let room = self.log_room.saturating_sub(segment_bytes / 2);
+            limit.files_max = (room / segment_bytes).max(spares + 1);
+            limit.spares_max = spares + if self.volume.snapshot_lacks == 0 { surplus } else { 0 };
+        }
+        // A failed checkpoint has taken the last free block, and even a tiny one needs a few.
+        if self.is_stuck && self.reserve() <= segment_bytes / 2 {
+            (limit.needs_a_spare, limit.files_max) = (true, limit.files_max.min(log.segments + 1));
+        }
+        limit
+    }
+
+    /// Returns the metrics for a log that keeps its size.
+    fn metrics(&self) -> SpaceMetrics {
+        let (mut space, log) = (SpaceMetrics::default(), self.volume.log);
+        (space.checkpoint_bytes, space.reserved_bytes) = (self.files, self.reserve());
+        let for_log = self.log_bytes(USUAL_SEGMENTS).saturating_sub(log.bytes);
+        space.wanted_bytes = self.reserve().saturating_add(for_log);
+        space.missing_bytes = self.missing(log.segments);
+        space
+    }
+
+    /// Returns the size of a log with this many segments, and its spares.
+    const fn log_bytes(&self, segments: u64) -> u64 {
+        (segments + self.volume.spares) * self.volume.segment_bytes
+    }
+
+    const fn slack(&self, segments: u64) -> u64 {
+        self.log_room.saturating_sub(self.log_bytes(segments))
+    }
+
+    /// Returns the room that a growing state must leave the log. Files do not shrink with their
+    /// state, so a log without this margin would stay cramped after any deletes.
+    fn least_log_bytes(&self) -> u64 {
+        let margin = (self.peaks / 4).min((SLACK_SEGMENTS + 1) * self.volume.segment_bytes);
+        self.log_bytes(1) + if self.reserve() > 0 { margin } else { 0 }
+    }
+
+    /// Returns how much the volume is too small if the log cannot get below `segments`.
+    fn missing(&self, segments: u64) -> u64 {
+        let needed =
+            self.peaks.saturating_add(self.log_bytes(segments).max(self.least_log_bytes()));
+        let least = if self.is_stuck { self.volume.segment_bytes } else { 0 };
+        needed.saturating_sub(self.capacity).max(least)
+    }
+
+    /// Returns how many of the oldest segments should go.
+    fn segments_to_release(&self) -> u64 {
+        let Volume { segment_bytes, spares, log, snapshot_lacks, .. } = *self.volume;
+        let old = log.segments.saturating_sub(1);
+        let fitting = (self.log_room / segment_bytes).saturating_sub(spares + SLACK_SEGMENTS);
+        let for_slack = log.segments.saturating_sub(fitting);
+        // Only failed writes show a quota, or a disk that does not tell its free space.
+        let for_failure = match (self.is_stuck, log.is_disk_full) {
+            (true, _) => old,
+            (false, true) if for_slack == 0 => log.segments / 2,
+            (false, _) => 0,
+        };
+        // A snapshot that cannot fit in any case costs nobody their log.
+        let for_snapshot = Some(snapshot_lacks.div_ceil(segment_bytes)).filter(|it| *it <= old);
+        for_slack.max(for_failure).max(for_snapshot.unwrap_or(0)).min(old)
+    }
+
+    /// Returns how soon a checkpoint must free `uncovered` segments and settle `growth`, while the
+    /// log cannot get below `held` segments.
+    ///
+    /// `Soon` begins when a quarter of the room is spent, so the checkpoint comes at half of it.
+    /// The other half is for the log that is written until it is stored.
+    fn urgency(&self, uncovered: u64, growth: u64, held: u64) -> Urgency {
+        let by_share = |spent: u64, left: u64| match spent {
+            0 => Urgency::Usual,
+            _ if spent / 2 >= left => Urgency::Now,
+            _ if spent >= left / 3 => Urgency::Soon,
+            _ => Urgency::Usual,
+        };
+        let spent = growth.saturating_add(uncovered * self.volume.segment_bytes);
+        let left_for_growth = self.log_room.saturating_sub(self.least_log_bytes());
+        by_share(spent, self.slack(held)).max(by_share(growth, left_for_growth))
+    }
+
+    /// A file keeps the pages that it gains under a pin. They must fit beside the present log and
+    /// its surplus, and may cost the log at most half of its room.
+    fn revokes_pins(&self) -> bool {
+        let slack = self.slack(self.volume.log.segments + SLACK_SEGMENTS);
+        self.pinned > slack - slack / SLACK_PER_SURPLUS
+            || self.pinned > 0
+                && self.pinned.saturating_add(self.waste)
+                    > self.log_room.saturating_sub(self.pinned)
+    }
+}
+
+#[cfg(test)]
+mod tests;

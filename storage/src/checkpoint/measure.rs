@@ -1,0 +1,143 @@
+//! Measures the file of a store.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{MutexGuard, PoisonError, TryLockError};
+
+use super::space::{CheckpointSpace, Measured};
+use super::{CheckpointError, CheckpointStore};
+use crate::OpenMode;
+
+impl CheckpointStore {
+    /// Returns the last known size of the file. It does not use the disk.
+    pub fn space(&self) -> CheckpointSpace {
+        let Measured { file_bytes, tree_bytes, .. } = *self.measured();
+        let is_disk_full = self.first_error.is_disk_full.load(Relaxed);
+        CheckpointSpace { file_bytes, tree_bytes, is_pinned: self.pins.any(), is_disk_full }
+    }
+
+    /// Like [`space`](Self::space), but first measures a file that is being written.
+    pub fn measure(&self) -> CheckpointSpace {
+        if matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock)) {
+            self.measure_file();
+        }
+        self.space()
+    }
+
+    /// Counts the pages of the newest checkpoint, unless they are known. This reads all of them.
+    ///
+    /// # Errors
+    ///
+    /// [`CheckpointError::Faulted`] if the file cannot be read.
+    pub fn count_pages(&self) -> Result<(), CheckpointError> {
+        if self.measured().is_stale
+            && let Some(pin) = self.pin()?
+        {
+            let tree_bytes = pin.tree_bytes()?;
+            let measured = &mut *self.measured();
+            (measured.tree_bytes, measured.is_stale) = (tree_bytes, false);
+        }
+        Ok(())
+    }
+
+    /// Records the size of a file that was just checked or created. All pages that this process has
+    /// read or written are then in use.
+    pub(super) fn measure_new_file(&self) {
+        let sums = self.current().database.as_ref().map(|it| it.sums());
+        let Some(sums) = sums else { return };
+        self.measure_file();
+        let measured = &mut *self.measured();
+        (measured.tree_bytes, measured.is_stale) = (sums.touched_bytes(), false);
+    }
+
+    pub(super) fn measure_after_write(&self) {
+        self.measure_file();
+        self.measured().is_stale = true;
+    }
+
+    fn measure_file(&self) {
+        let file = self.disk.open(&self.paths.file, OpenMode::Read);
+        // The last size stays if the file cannot be opened now.
+        if let Ok(bytes) = file.and_then(|it| it.allocated_bytes()) {
+            self.measured().file_bytes = bytes;
+        }
+    }
+
+    fn measured(&self) -> MutexGuard<'_, Measured> {
+        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::{CheckpointMeta, CheckpointMode, CheckpointWrite, Group, SimDisk};
+
+    fn open(disk: &SimDisk) -> CheckpointStore {
+        let (disk, mode) = (Arc::new(disk.clone()), CheckpointMode::Create);
+        CheckpointStore::open(disk, Group::new(0), mode, 1 << 20).unwrap()
+    }
+
+    /// Writes these keys, and counts the pages.
+    fn write(store: &CheckpointStore, keys: impl Iterator<Item = u64>, value_bytes: usize) {
+        let value = Bytes::from(vec![7; value_bytes]);
+        let pair = |key: u64| (Bytes::copy_from_slice(&key.to_be_bytes()), Some(value.clone()));
+        let index = store.latest().map_or(1, |it| it.index + 1);
+        let meta = CheckpointMeta {
+            index,
+            position: Bytes::new(),
+            own: Bytes::new(),
+            mark: Bytes::new(),
+            state: [0; 32],
+            log_watermark: 0,
+        };
+        let (machine_pairs, host_pairs) = (keys.map(pair).collect(), Vec::new());
+        store.write(CheckpointWrite { meta, machine_pairs, host_pairs }).unwrap();
+        store.count_pages().unwrap();
+    }
+
+    /// An import leaves full pages, which later keys split.
+    #[test]
+    fn file_stays_within_the_estimate_whatever_the_values_and_their_order() {
+        for (value_bytes, every) in [100, 1000, 1400, 2100, 3000, 4200, 9000]
+            .into_iter()
+            .flat_map(|bytes| [1, 4, 16].map(|every| (bytes, every)))
+        {
+            let (disk, count) = (SimDisk::new(1), 1_000_000 / value_bytes as u64);
+            let imported = Vec::from_iter((0..count).map(|key| 2 * key));
+            let between = Vec::from_iter((0..count).step_by(every).map(|key| 2 * key + 1));
+            let all = [&imported[..], &between].concat();
+            let steps = [(&imported, count), (&all, between.len() as u64), (&all, 0), (&all, 0)];
+            for (step, (keys, added)) in steps.into_iter().enumerate() {
+                let store = open(&disk);
+                let peak = store.space().peak_bytes(added * (value_bytes as u64 + 8));
+                write(&store, keys.iter().copied(), value_bytes);
+                let file = store.space().file_bytes;
+                let case = format!("{value_bytes} bytes, every {every}, step {step}");
+                assert!(file <= peak, "{case}: {file} bytes, not {peak}");
+                assert!(added > 0 || peak <= file + file / 4, "{case}: {file} bytes, not {peak}");
+            }
+        }
+    }
+
+    #[test]
+    fn file_stops_growing_when_its_older_pins_are_revoked() {
+        let store = open(&SimDisk::new(1));
+        write(&store, 0..1000, 1000);
+        let old = store.pin().unwrap().unwrap();
+        write(&store, 0..1000, 1000);
+        let (space, newest) = (store.space(), store.pin().unwrap().unwrap());
+        assert!(space.is_pinned && space.pinned_peak_bytes(0) > space.peak_bytes(0));
+
+        store.revoke_older_pins();
+        write(&store, 0..1000, 1000);
+        assert!(store.space().file_bytes <= space.peak_bytes(0));
+        assert!(matches!(old.seal(), Err(CheckpointError::Revoked)));
+        newest.seal().unwrap();
+        drop(newest);
+        assert!(!store.space().is_pinned);
+    }
+}
