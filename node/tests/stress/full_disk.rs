@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use crate::common::mount::Mount;
+use crate::common::process::Cluster;
+use crate::common::wait::wait_until;
 use crate::common::{Ended, TestDir, frames_answered, refused};
 
 const LINES: usize = 12_000;
@@ -79,6 +81,11 @@ impl FullDisk {
 fn full_disk_is_reported_and_keeps_accepted_writes() {
     let Some(full) = FullDisk::fill(false) else { return };
     full.assert_serves_accepted_writes();
+    // The first refusal may pass with the next checkpoint.
+    wait_until(|| {
+        refused(&full.place.import(&full.file, &["--config", &full.config]), 4, &["full"]);
+        full.run(&["status"]).code != 0 && full.run(&["status"]).code != 0
+    });
     refused(&full.run(&["status"]), 4, &[]);
     refused(&full.run(&["kv", "put", "o/n", "k", "v"]), 4, &["full"]);
     full.assert_resumes_with_more_space();
@@ -90,4 +97,52 @@ fn trimming_on_a_full_disk_keeps_accepted_writes() {
     let Some(full) = FullDisk::fill(true) else { return };
     full.assert_serves_accepted_writes();
     full.assert_resumes_with_more_space();
+}
+
+#[test]
+fn full_node_keeps_its_locks_and_recovers_by_deletes() {
+    let cluster = Cluster::new(1, "raft").with_patient_client();
+    let Some(_disk) = Mount::new(cluster.node_toml(1).with_file_name("data"), "size=80m") else {
+        return quorate_conformance::skip("this process may not mount a file system");
+    };
+    let _node = cluster.serve_all();
+    let acquire = ["lock", "acquire", "app/locks", "job", "--holder", "me", "--ttl", "1h"];
+    let token = cluster.ok(&acquire).out.trim().to_owned();
+    let fill = ["bench", "--keys", "100000", "--value-bytes", "4000", "--time", "1s"];
+    let put = ["--within", "2s", "kv", "put", "app/a", "key", "value"];
+    let status = || cluster.run(&["status"]).out;
+    wait_until(|| {
+        cluster.run(&fill);
+        // A refusal may also pass with the next checkpoint.
+        cluster.run(&put).code != 0 && status().contains("MiB more on its disk")
+    });
+    for verb in ["renew", "release"] {
+        cluster.ok(&["lock", verb, "app/locks", "job", "--token", &token]);
+    }
+    cluster.ok(&["kv", "del", "quorate/bench", "--prefix", ""]);
+    wait_until(|| cluster.run(&put).code == 0);
+}
+
+#[test]
+fn deletes_replace_a_checkpoint_that_no_longer_fits() {
+    let cluster = Cluster::new(1, "raft").with_patient_client();
+    let data = cluster.node_toml(1).with_file_name("data");
+    let Some(_disk) = Mount::new(data.clone(), "size=300m") else {
+        return quorate_conformance::skip("this process may not mount a file system");
+    };
+    let _node = cluster.serve_all();
+    let text = "x".repeat(100_000);
+    let line = |key| format!(r#"{{"org":"o","ns":"n","op":"put","key":"{key}","text":"{text}"}}"#);
+    let lines: String = (0..100).map(|key| line(key) + "\n").collect();
+    cluster.ok(&["import", cluster.place.write("large.ndjson", &lines).to_str().unwrap()]);
+    cluster.ok(&["kv", "put", "app/a", "kept", "value"]);
+
+    let volume = rustix::fs::statvfs(&data).unwrap();
+    let other = vec![0; (volume.f_bavail * volume.f_frsize) as usize - (4 << 20)];
+    // The log may take its last spare meanwhile, which only leaves less.
+    let _ = std::fs::write(data.join("other"), other);
+    wait_until(|| cluster.run(&["status"]).out.contains("MiB more on its disk"));
+    cluster.ok(&["kv", "del", "o/n", "--prefix", ""]);
+    wait_until(|| cluster.run(&["--within", "2s", "kv", "put", "app/a", "key", "value"]).code == 0);
+    assert_eq!(cluster.ok(&["kv", "get", "app/a", "kept"]).out, "value");
 }

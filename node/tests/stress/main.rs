@@ -10,6 +10,7 @@ mod full_disk;
 mod killed_import;
 mod kills;
 mod lifecycle;
+mod manual_sizes;
 mod quorum;
 mod upgrade;
 mod watch;
