@@ -130,7 +130,7 @@ spec:
             httpGet: { path: /readyz, port: https, scheme: HTTPS }
             periodSeconds: 5
             timeoutSeconds: 5
-          # The state is in memory; raise the request with it.
+          # Suffices for a state of 19 MiB. docs/operating.md has the rule for more.
           resources:
             requests:
               cpu: 500m
@@ -159,6 +159,8 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
+            # Holds a state of 1.2 GiB: 200 MiB plus eight times the state. `quorate kv limit` keeps
+            # the state below that.
             storage: 10Gi
 ---
 apiVersion: policy/v1

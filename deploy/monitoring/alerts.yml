@@ -372,7 +372,16 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses writes, because its disk is full."
-          description: "Enlarge the volume. Never delete files in the data directory."
+          description: >-
+            Its status says how much is missing. Enlarge the volume, or delete keys. Never delete
+            files in the data directory.
+
+      - alert: QuorateLogShortOfSpace
+        expr: quorate_log_short_of_space == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no room for the log of: {{ $labels.holder }}."
+          description: "Enlarge the volume. Its status names a peer that lags."
 
       - alert: QuorateDiskSpaceLow
         expr: quorate_disk_free_bytes < 2 ^ 30

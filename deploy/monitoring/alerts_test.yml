@@ -336,6 +336,8 @@ tests:
     input_series:
       - { series: 'quorate_disk_full{job="quorate",instance="n1"}', values: 1x120 }
       - { series: 'quorate_disk_free_bytes{job="quorate",instance="n1"}', values: 0x120 }
+      - series: 'quorate_log_short_of_space{job="quorate",instance="n1",holder="peer"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="cold_store_failing"}'
         values: 1x120
     promql_expr_test:
@@ -343,6 +345,7 @@ tests:
         eval_time: 2h
         exp_samples:
           - { labels: '{alertname="QuorateDiskFull"}', value: 1 }
+          - { labels: '{alertname="QuorateLogShortOfSpace"}', value: 1 }
           - { labels: '{alertname="QuorateDiskSpaceLow"}', value: 1 }
           - { labels: '{alertname="QuorateColdStoreFailing"}', value: 1 }
 
