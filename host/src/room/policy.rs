@@ -48,7 +48,7 @@ pub(crate) struct Volume {
     pub(crate) snapshot_lacks: u64,
 }
 
-/// What one group needs.
+/// The disk space that one group needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Claim {
     pub(crate) core: SpaceClaim,
