@@ -7,18 +7,11 @@ use quorate::kv::{PutOptions, ReadOptions};
 use quorate::tls::{Authority, ClusterSecret, Validity};
 use quorate::{ClusterId, Config, Node, NodeError, NodeId, ShardKey};
 
-/// Returns a loopback address below the ephemeral ports, so that no other test gets it meanwhile.
-fn free_address(from: u16) -> String {
-    let first = from + u16::try_from(std::process::id() % 900).unwrap();
-    (first..)
-        .map(|port| format!("127.0.0.1:{port}"))
-        .find(|it| UdpSocket::bind(it).is_ok())
-        .unwrap()
-}
+use crate::ports::free_address;
 
 #[tokio::test]
 async fn founder_waits_for_the_others_and_a_node_joins_the_one_that_was_reopened() {
-    let (dir, addresses) = (tempfile::tempdir().unwrap(), [7_500, 8_500].map(free_address));
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), [free_address(), free_address()]);
     let authority = Authority::create("test", Validity::days(1)).unwrap();
     let config = |founders: usize, machine: usize| {
         let secret =

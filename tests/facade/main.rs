@@ -16,6 +16,8 @@ mod forming;
 mod frames;
 mod moves;
 mod open;
+#[cfg(all(feature = "raft", feature = "quic"))]
+mod ports;
 mod problems;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod quic;

@@ -12,6 +12,8 @@ use quorate::{
 use quorate_conformance::until_async;
 use quorate_transport_quic::{Authority, Subject, Validity};
 
+use crate::ports::free_address;
+
 /// Writes TLS certificates and keys for an authority, three nodes and a client.
 fn certificates(dir: &Path) {
     let authority = Authority::create("test", Validity::days(1)).unwrap();
@@ -121,9 +123,7 @@ async fn remote_subscription_ends_at_a_panic_and_in_another_history() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscription_that_began_without_a_quorum_ends_when_older_data_is_put_back() {
     let dir = tempfile::tempdir().unwrap();
-    // No other test gets a port below the ephemeral range while the nodes bind theirs anew.
-    let ports = (8_600 + 2 * (std::process::id() % 400)..).map(|port| format!("127.0.0.1:{port}"));
-    let at = Vec::from_iter(ports.filter(|it| UdpSocket::bind(it).is_ok()).take(2));
+    let at = [free_address(), free_address()];
     let (_, mut client) = outsider_and_client(dir.path(), &UdpSocket::bind("127.0.0.1:0").unwrap());
     client.nodes.insert(NodeId::new(1), at[0].clone());
     let open = async |id: usize, data: &str| {
@@ -250,16 +250,11 @@ async fn client_of_a_split_cluster_uses_only_the_newest_timeline() {
 async fn three_nodes_decide_over_quic() {
     let dir = tempfile::tempdir().unwrap();
     certificates(dir.path());
-    // Free ports, held until the last moment.
-    let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let ports = sockets.each_ref().map(|socket| socket.local_addr().unwrap().port());
-    drop(sockets);
-    let peers = format!(
-        "[transport.quic.peers]\n1 = \"127.0.0.1:{}\"\n2 = \"127.0.0.1:{}\"\n3 = \"127.0.0.1:{}\"\n",
-        ports[0], ports[1], ports[2]
-    );
+    let at = [(); 3].map(|()| free_address());
+    let [first, second, third] = &at;
+    let peers = format!("[transport.quic.peers]\n1 = '{first}'\n2 = '{second}'\n3 = '{third}'\n");
     let open = |node: u64| {
-        let listen = format!("listen = \"127.0.0.1:{}\"\n{peers}", ports[node as usize - 1]);
+        let listen = format!("listen = '{}'\n{peers}", at[node as usize - 1]);
         let config = Config::from_toml(&config(dir.path(), node, &listen)).unwrap();
         builtin::check(&config).unwrap();
         Node::open(config)
