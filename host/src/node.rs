@@ -1,9 +1,9 @@
 //! A node: the [`Replicator`] in front of its inbox.
 
 mod history_id;
+mod propose;
 mod subscribe;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -25,26 +25,20 @@ use quorate_storage::{CheckpointStore, Disk, LogReader};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::coop;
-use tracing::{field, trace_span};
 
 use crate::backup::Backups;
-use crate::command::{Command, ForGroup, SpreadPart};
+use crate::command::{Command, ForGroup};
 use crate::inbox::Refused;
 use crate::pinned::HostPinned;
 use crate::routing::Routing;
 use crate::shared::{BLOCKED_AFTER, Shared};
 use crate::snapshots::Snapshots;
-use crate::waiters::{AdminAnswer, ProposeManyAnswer, Timed};
+use crate::waiters::{AdminAnswer, Timed};
 use crate::watchdog::Watchdog;
 use crate::{peer_notes, proved};
 
 /// How many groups change their members at the same time.
 const CHANGES_AT_ONCE: usize = 1024;
-
-/// The pause after which a proposal checks whether the move of its namespace has ended. It doubles
-/// up to the maximum, since most moves are short, and many proposals may wait for a long one.
-const MOVE_PAUSE_FIRST: Duration = Duration::from_millis(2);
-const MOVE_PAUSE_MAX: Duration = Duration::from_millis(40);
 
 const BLOCKED: &str = "a call of the state machine blocks all groups";
 
@@ -124,52 +118,6 @@ impl HostNode {
         answer.unwrap_or(Err(ReadError::Closed))
     }
 
-    /// Returns whether a frame needs [`await_move`](Self::await_move) before it is proposed.
-    #[inline]
-    fn meets_move(&self, frame: &Frame) -> bool {
-        frame.shard.address().is_some() || self.routing.must_wait(frame)
-    }
-
-    /// Checks the address of a frame, and waits while its namespace is moving. Returns `false` if
-    /// the call times out.
-    async fn await_move(
-        &self,
-        frame: &Frame,
-        call: (Duration, Duration),
-    ) -> Result<bool, ProposeError> {
-        let group = self.routing.destination(&frame.shard);
-        self.readable(group)
-            .map_err(|error| ProposeError::Invalid { reason: error.to_string() })?;
-        if !self.routing.admits(frame) {
-            // The caller may have learned of the move from a node that is ahead of this one.
-            match self.barrier(group, Consistency::Linearizable, call).await {
-                Ok(_) if self.routing.admits(frame) => {}
-                Ok(_) => {
-                    let reason = format!("{} has never been in {group}", frame.shard);
-                    return Err(ProposeError::Invalid { reason });
-                }
-                // The caller's retry finds out whether the node has stopped.
-                Err(_) => return Ok(false),
-            }
-        }
-        let mut pause = MOVE_PAUSE_FIRST;
-        while self.routing.must_wait(frame) {
-            if *self.shared.closing.borrow() {
-                return Err(ProposeError::Closed { submitted: false });
-            }
-            if self.clock.now() >= call.1 {
-                return Ok(false);
-            }
-            // The caller may be outside of any runtime.
-            if self.runtime.spawn(async move { tokio::time::sleep(pause).await }).await.is_err() {
-                // Without timers, the frame is rejected and proposed again until the move ends.
-                break;
-            }
-            pause = MOVE_PAUSE_MAX.min(2 * pause);
-        }
-        Ok(true)
-    }
-
     /// Returns the index of `group`, or an error if it does not exist.
     fn existing(&self, group: GroupId) -> Result<usize, String> {
         if group.number() < self.groups {
@@ -219,17 +167,6 @@ impl HostNode {
         admitted.map_err(|reason| ProposeError::Invalid { reason })
     }
 
-    fn propose_refused(&self, refused: Refused) -> ProposeError {
-        self.shared.status_cache().metrics.proposals_failed += 1;
-        match refused {
-            Refused::Full => ProposeError::Overloaded {
-                resource: Resource::Frames,
-                limit: self.requests_max as u64,
-            },
-            Refused::Closed => ProposeError::Closed { submitted: false },
-        }
-    }
-
     fn read_refused(&self, refused: Refused) -> ReadError {
         match refused {
             Refused::Full => {
@@ -242,61 +179,16 @@ impl HostNode {
 
 #[async_trait]
 impl Replicator for HostNode {
-    async fn propose(&self, mut frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
-        let _span =
-            trace_span!(target: "quorate::frame", "propose", node = %self.node, frame = %frame.id);
-        let (began, deadline) = self.begin_call(within);
-        let group = self.group_index(&frame.shard);
-        if self.meets_move(&frame) {
-            if !Box::pin(self.await_move(&frame, (began, deadline))).await? {
-                return Ok(Decision::Timeout);
-            }
-            // Subscribers get this frame, and released clients cannot decode an address.
-            frame.shard.clear_address();
-        }
-        self.admits(group, std::slice::from_ref(&frame))?;
-        let answer = self.enqueue(group, |sender| {
-            // Hash a large frame on the caller's thread too.
-            ForGroup::Propose(HashedFrame::lazy(frame), deadline, Timed { sender, began })
-        });
-        let answer = answer.map_err(|refused| self.propose_refused(refused))?;
-        let Some(answer) = self.watchdog.wait(answer, deadline).await else {
-            return Ok(Decision::Timeout);
-        };
-        answer.unwrap_or(Err(ProposeError::Closed { submitted: true }))
+    async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
+        self.propose_frame(frame, within).await
     }
 
     async fn propose_many(
         &self,
-        mut frames: Vec<Frame>,
+        frames: Vec<Frame>,
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
-        let _span = trace_span!(
-            target: "quorate::frame",
-            "propose",
-            node = %self.node,
-            frame = frames.first().map(|first| field::display(first.id)),
-            frames = frames.len(),
-        );
-        let (began, deadline) = self.begin_call(within);
-        for frame in &frames {
-            if self.meets_move(frame)
-                && !Box::pin(self.await_move(frame, (began, deadline))).await?
-            {
-                return Ok(vec![Decision::Timeout; frames.len()]);
-            }
-        }
-        let group = frames.first().map_or(0, |frame| self.group_index(&frame.shard));
-        if self.groups > 1 && frames.iter().any(|frame| self.group_index(&frame.shard) != group) {
-            return self.propose_spread(frames, began, deadline).await;
-        }
-        frames.iter_mut().for_each(|frame| frame.shard.clear_address());
-        self.admits(group, &frames)?;
-        let (count, frames) = (frames.len(), frames.into_iter().map(HashedFrame::lazy).collect());
-        let propose = |sender| ForGroup::ProposeMany(frames, deadline, Timed { sender, began });
-        let answer =
-            self.enqueue(group, propose).map_err(|refused| self.propose_refused(refused))?;
-        self.decisions(answer, count, deadline).await
+        self.propose_frames(frames, within).await
     }
 
     fn end_session(&self, mut close: Frame) {
@@ -612,63 +504,6 @@ impl HostNode {
         Err(AdminError::Unfinished { reason: reason.to_owned() })
     }
 
-    /// Proposes frames that span several groups. Each group decides its frames in order.
-    async fn propose_spread(
-        &self,
-        frames: Vec<Frame>,
-        began: Duration,
-        deadline: Duration,
-    ) -> Result<Vec<Decision>, ProposeError> {
-        let group_indexes: Vec<_> =
-            frames.iter().map(|frame| self.group_index(&frame.shard)).collect();
-        let mut spread: BTreeMap<usize, Vec<Frame>> = BTreeMap::new();
-        for (group, mut frame) in group_indexes.iter().zip(frames) {
-            frame.shard.clear_address();
-            spread.entry(*group).or_default().push(frame);
-        }
-        for (group, frames) in &spread {
-            self.admits(*group, frames)?;
-        }
-        let (mut parts, mut answers) = (Vec::new(), Vec::new());
-        for (group, frames) in spread {
-            let (sender, answer) = oneshot::channel();
-            answers.push((group, answer, frames.len()));
-            let frames = frames.into_iter().map(HashedFrame::lazy).collect();
-            parts.push(SpreadPart { group, frames, responder: Timed { sender, began } });
-        }
-        self.shared
-            .inbox
-            .request(Command::ProposeSpread(parts, deadline))
-            .map_err(|refused| self.propose_refused(refused))?;
-        let mut answered = BTreeMap::new();
-        for (group, answer, count) in answers {
-            let answer = self.decisions(answer, count, deadline).await;
-            answered.insert(group, answer.map(Vec::into_iter));
-        }
-        if let Some(error) = refusal(answered.values().map(Result::as_ref)) {
-            return Err(error);
-        }
-        let decisions = group_indexes.iter().map(|group| match answered.get_mut(group) {
-            Some(Ok(decisions)) => decisions.next().expect("each frame has an answer"),
-            // Other frames of the call are decided, so the call as a whole cannot be refused.
-            _ => Decision::Timeout,
-        });
-        Ok(decisions.collect())
-    }
-
-    /// Waits for the decisions of `count` frames until `deadline`.
-    async fn decisions(
-        &self,
-        answer: oneshot::Receiver<ProposeManyAnswer>,
-        count: usize,
-        deadline: Duration,
-    ) -> ProposeManyAnswer {
-        match self.watchdog.wait(answer, deadline).await {
-            Some(answer) => answer.unwrap_or(Err(ProposeError::Closed { submitted: true })),
-            None => Ok(vec![Decision::Timeout; count]),
-        }
-    }
-
     /// Corrects the `health` that the last round published, if no further round can.
     fn current_health(&self, health: Health) -> Health {
         match health {
@@ -698,18 +533,4 @@ impl Drop for HostNode {
         // Do not wait: the threads exit and release the data directory in the background.
         self.begin_close();
     }
-}
-
-/// Returns the error, if any, of a call that spans several groups.
-///
-/// A caller may retry under new ids if nothing was submitted. Such an error is therefore returned
-/// only if every group refused its part.
-fn refusal<'a, T: 'a>(
-    parts: impl Iterator<Item = Result<&'a T, &'a ProposeError>> + Clone,
-) -> Option<ProposeError> {
-    let errors = || parts.clone().filter_map(Result::err);
-    let applies_to_all =
-        |error: &&ProposeError| error.may_commit() || matches!(error, ProposeError::SessionEnded);
-    let first = || errors().next().filter(|_| parts.clone().all(|part| part.is_err()));
-    errors().find(applies_to_all).or_else(first).cloned()
 }
