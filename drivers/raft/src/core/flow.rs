@@ -121,11 +121,13 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::cell::{Cell, RefCell};
 
-    use quorate_storage::Body;
+    use quorate_driver_api::{Now, Output};
+    use quorate_storage::{Body, Record};
 
     use crate::config::RaftConfig;
+    use crate::core::Turn;
     use crate::core::fixture::Cluster;
 
     #[test]
@@ -139,6 +141,29 @@ mod tests {
             follower.is_late_without_news(&append)
         });
         assert_eq!(found, [true, false, false]);
+    }
+
+    #[test]
+    fn follower_applies_the_durable_part_of_a_burst() {
+        let (mut cluster, held) = (Cluster::elected(3), RefCell::new(Vec::new()));
+        let first = cluster.core(2).last_index() + 1;
+        for _ in 0..3 {
+            cluster.core(1).propose(Body::Frames("frames".into()));
+            cluster.stabilize_without(|it| {
+                held.borrow_mut().extend((it.to == 2).then(|| it.clone()));
+                it.to == 2
+            });
+        }
+        let (follower, mut turn, mut out) = (cluster.core(2), Turn::default(), Output::default());
+        // An `Output` numbers the writes, and the follower has already made some.
+        (0..100).for_each(|_| _ = out.write(false, Record::Trim { below: 0 }));
+        held.take().into_iter().for_each(|message| follower.receive(message).unwrap());
+        follower.settle(Now::ZERO, &mut turn, &mut out);
+        for durable in 0..=3 {
+            follower.on_durable(100 + durable);
+            follower.settle(Now::ZERO, &mut turn, &mut out);
+            assert_eq!(follower.delivered, first + durable - 1);
+        }
     }
 
     #[test]

@@ -125,6 +125,11 @@ impl Core {
         if let Some(ready) = self.writes.on_durable(seq) {
             self.raw.on_persist_ready(ready);
         }
+        if let Some(index) = self.writes.last_durable_in_burst()
+            && let Some(term) = self.store().term_of(index)
+        {
+            self.raw.raft.on_persist_entries(index, term);
+        }
         if self.is_durable() {
             self.stepped_down_for_disk = false;
         }

@@ -27,6 +27,18 @@ pub(super) struct Writes {
     pending: VecDeque<PendingReady>,
     /// Indexes of the membership changes that no state record marks as committed yet.
     uncommitted_changes: VecDeque<Index>,
+    /// The entries of the `Ready` that is being written.
+    burst: Option<Burst>,
+}
+
+/// Entries with consecutive writes. They may exceed the room of the log, so those that are durable
+/// must be applied, and trimmed, before the others can follow.
+#[derive(Clone, Copy, Debug)]
+struct Burst {
+    /// The write of the first entry.
+    seq: Seq,
+    first: Index,
+    last: Index,
 }
 
 #[derive(Debug)]
@@ -37,6 +49,7 @@ struct PendingReady {
     since: Now,
     /// Whether it had writes of its own, or merely waits for earlier ones.
     has_writes: bool,
+    burst: Option<Burst>,
 }
 
 impl Writes {
@@ -51,6 +64,7 @@ impl Writes {
             state_seq: 0,
             flush_seq: 0,
             pending: VecDeque::new(),
+            burst: None,
         }
     }
 
@@ -112,6 +126,7 @@ impl Writes {
         planted!(SnapshotWithoutReset, reset = Record::Trim { below: 1 });
         self.state_seq = self.flush(reset, out);
         self.uncommitted_changes.clear();
+        self.forget_bursts();
     }
 
     /// Writes entries to a log that ends at `last`, replacing any at or after their first index.
@@ -121,6 +136,7 @@ impl Writes {
         planted!(NeverCut, overwrites = false);
         if overwrites {
             self.flush(Record::Cut { from }, out);
+            self.forget_bursts();
         }
         self.uncommitted_changes.retain(|index| *index < from);
         for entry in entries {
@@ -129,6 +145,13 @@ impl Writes {
             }
             self.flush(Record::Put(public_entry(entry)), out);
         }
+        let later = entries.len() as u64 - 1;
+        self.burst = Some(Burst { seq: self.flush_seq - later, first: from, last: from + later });
+    }
+
+    /// The log no longer has the entries that these writes store.
+    fn forget_bursts(&mut self) {
+        self.pending.iter_mut().for_each(|ready| ready.burst = None);
     }
 
     /// Writes the state record if safety requires it. A new commit index alone waits for the next
@@ -146,6 +169,8 @@ impl Writes {
         self.uncommitted_changes.retain(|index| *index > hard.commit);
         (self.record.term, self.record.vote) = (hard.term, hard.vote);
         let is_required = new_term_or_vote || commits_change;
+        // No entry may be applied before its term, or the snapshot in front of it, is durable.
+        self.burst.take_if(|_| new_term_or_vote || with_snapshot);
         if is_required || with_snapshot {
             self.record.commit = hard.commit;
             let seq = self.flush(Record::State(self.record.encode()), out);
@@ -166,13 +191,15 @@ impl Writes {
     /// Makes the `Ready` with this number wait for all flushes requested so far. Returns whether it
     /// has nothing to wait for.
     pub(super) fn track_ready(&mut self, number: u64, has_writes: bool, now: Now) -> bool {
-        let (seq, is_flushed) = (self.flush_seq, self.is_flushed());
+        let (seq, is_flushed, burst) = (self.flush_seq, self.is_flushed(), self.burst.take());
         planted!(LeaderNotSynced, is_flushed = true);
         match self.pending.back_mut() {
             None if is_flushed => return true,
             // Heartbeats continue while a disk is stalled or full. Merging keeps the queue bounded.
             Some(last) if !has_writes && last.seq == seq => last.number = number,
-            _ => self.pending.push_back(PendingReady { number, seq, since: now, has_writes }),
+            _ => {
+                self.pending.push_back(PendingReady { number, seq, since: now, has_writes, burst })
+            }
         }
         false
     }
@@ -186,6 +213,12 @@ impl Writes {
             number = Some(ready.number);
         }
         number
+    }
+
+    /// Returns the last durable entry of the oldest `Ready` that still waits.
+    pub(super) fn last_durable_in_burst(&self) -> Option<Index> {
+        let Burst { seq, first, last } = self.pending.front()?.burst?;
+        Some(last.min(first + self.durable.checked_sub(seq)?))
     }
 
     /// Writes a record and requests a flush.
@@ -228,6 +261,34 @@ mod tests {
         writes.write_entries(&[entry(1, Body::Empty)], 0, &mut out);
         assert_eq!(writes.required_for(MessageType::MsgHeartbeatResponse), 1);
         assert_eq!(writes.required_for(MessageType::MsgAppendResponse), 2);
+    }
+
+    #[test]
+    fn burst_counts_in_part_unless_it_is_replaced_or_its_term_is_new() {
+        let entries = [4, 5, 6].map(|index| entry(index, Body::Empty));
+        let durable = |then: &dyn Fn(&mut Writes, &mut Output), is_same_ready: bool| {
+            let (mut writes, mut out) =
+                (Writes::new(StateRecord::default(), &[]), Output::default());
+            writes.write_identity(&mut out);
+            writes.write_entries(&entries, 3, &mut out);
+            if is_same_ready {
+                then(&mut writes, &mut out);
+            }
+            writes.track_ready(1, true, Duration::ZERO);
+            if !is_same_ready {
+                then(&mut writes, &mut out);
+            }
+            [1, 2, 3].map(|seq| {
+                assert_eq!(writes.on_durable(seq), None);
+                writes.last_durable_in_burst()
+            })
+        };
+        assert_eq!(durable(&|_, _| {}, true), [None, Some(4), Some(5)]);
+        let new_term = HardState { term: 1, ..commit(5) };
+        assert_eq!(durable(&|it, out| it.write_hard_state(&new_term, false, out), true), [None; 3]);
+        assert_eq!(durable(&|it, out| it.write_hard_state(&commit(5), true, out), true), [None; 3]);
+        assert_eq!(durable(&|it, out| it.write_entries(&entries[1..], 6, out), false), [None; 3]);
+        assert_eq!(durable(&|it, out| it.write_reset(9, out), false), [None; 3]);
     }
 
     #[test]
