@@ -304,6 +304,7 @@ impl Checkpoints {
                     let snapshots = self.snapshots.as_ref().ok_or("this node has no transport")?;
                     snapshots.install(of, index).map(Box::new)
                 });
+                self.count_pages(group);
                 self.report(group, ForGroup::Installed(installed));
             }
         }
@@ -368,6 +369,7 @@ impl Checkpoints {
 
     fn shrink(&self, group: usize) {
         let failure = contained(|| self.stores[group].shrink(&|| self.deadline.has_passed())).err();
+        self.count_pages(group);
         let group = GroupId::new(u32::try_from(group).expect("a group index fits in u32"));
         let failure =
             failure.map(|it| format!("the checkpoint of {group} keeps unused space: {it}"));

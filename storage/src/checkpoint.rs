@@ -161,7 +161,7 @@ impl CheckpointStore {
             stages: Arc::default(),
             current: Mutex::new(current),
         };
-        store.measure_new_file();
+        store.measure_new_file(false);
         Ok(store)
     }
 
@@ -425,7 +425,7 @@ impl CheckpointStore {
         let replaced = std::mem::replace(&mut *self.current(), current);
         drop(replaced);
         self.first_error.is_disk_full.store(false, Relaxed);
-        self.measure_new_file();
+        self.measure_new_file(true);
         Ok(())
     }
 
@@ -482,7 +482,7 @@ impl CheckpointStore {
                 .map_err(CheckpointError::io(format!("install {path}")))?;
         }
         *current = staged;
-        self.measure_new_file();
+        self.measure_new_file(false);
         Ok(true)
     }
 

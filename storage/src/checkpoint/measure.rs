@@ -39,14 +39,14 @@ impl CheckpointStore {
         Ok(())
     }
 
-    /// Records the size of a file that was just checked or created. All pages that this process has
-    /// read or written are then in use.
-    pub(super) fn measure_new_file(&self) {
+    /// Records the size of a file that was just checked, or `is_written`. A check reads only the
+    /// pages in use, whereas a write in several commits also leaves some that are free.
+    pub(super) fn measure_new_file(&self, is_written: bool) {
         let sums = self.current().database.as_ref().map(|it| it.sums());
         let Some(sums) = sums else { return };
         self.measure_file();
         let measured = &mut *self.measured();
-        (measured.tree_bytes, measured.is_stale) = (sums.touched_bytes(), false);
+        (measured.tree_bytes, measured.is_stale) = (sums.touched_bytes(), is_written);
     }
 
     pub(super) fn measure_after_write(&self) {
@@ -121,6 +121,38 @@ mod tests {
                 assert!(added > 0 || peak <= file + file / 4, "{case}: {file} bytes, not {peak}");
             }
         }
+    }
+
+    #[test]
+    fn installed_snapshot_counts_as_after_a_restart() {
+        let disk = SimDisk::new(1);
+        let store = open(&disk);
+        write(&store, 0..1, 1);
+        let mut stage = store.stage().unwrap();
+        for key in 0..20_u8 {
+            let pair = (Bytes::from(vec![key]), Some(Bytes::from(vec![7; 1000])));
+            stage.put(vec![pair], Vec::new()).unwrap();
+        }
+        let (meta, summary) = (store.latest().unwrap(), stage.summary());
+        store.install(stage.finish(CheckpointMeta { index: 9, ..meta }, summary).unwrap()).unwrap();
+        store.count_pages().unwrap();
+        let installed = store.space().tree_bytes;
+        drop(store);
+        let restarted = open(&disk).space().tree_bytes;
+        assert!(installed <= restarted, "{installed} bytes, not {restarted}");
+    }
+
+    #[test]
+    fn scrub_whose_pin_is_revoked_finds_no_damage() {
+        let store = open(&SimDisk::new(1));
+        write(&store, 0..1000, 1000);
+        let mut scan = store.scan().unwrap().unwrap();
+        for value_bytes in [900, 800, 700] {
+            write(&store, 0..1000, value_bytes);
+            store.revoke_older_pins();
+        }
+        assert!(matches!(scan.step(), Err(CheckpointError::Revoked)));
+        assert!(store.damage().is_none());
     }
 
     #[test]
