@@ -31,9 +31,6 @@ const BASE_BYTES: u64 = 25 * SEGMENT_BYTES / 2;
 /// The pages of a small checkpoint do not scale down.
 const GROUP_BYTES: u64 = 192 << 10;
 
-/// Nor do the pieces in which a group counts its retained log.
-const PIECE_BYTES: u64 = 256 << 10;
-
 /// The file of another program on the volume.
 const OTHER_FILE: &str = "other";
 
@@ -149,9 +146,8 @@ fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
     match case {
         Case::StuckPeer | Case::SlowPeer | Case::StuckBackup if rng.bool() => {
             host.trim_on_low_space = false;
-            // The log of a quiet group would hold the segments that it shares with the others.
+            // The pieces in which a group counts its retained log do not scale down.
             host.retain.bytes = 0;
-            volume += groups * 2 * PIECE_BYTES;
         }
         Case::EndlessRetention => (host.trim_on_low_space, host.retain.bytes) = (false, u64::MAX),
         Case::AmpleSpace => volume = 1 << 30,

@@ -255,11 +255,14 @@ impl Compaction {
         // Few machines store all that they are sent.
         let is_size_unknown = self.is_used() && (state_bytes == 0 || has_commands);
         let guess = if is_size_unknown { self.uncovered_weight / 2 } else { 0 };
+        // The newest piece always stays, but the policy may not ask for it.
+        let retains_any =
+            self.retain.bytes > 0 || now.saturating_sub(self.applied_at) < self.retain.age;
         SpaceClaim {
             covered: self.stored,
             applied,
             is_unchanged: !self.is_used(),
-            retained_from: self.trim_below(now),
+            retained_from: if retains_any { self.trim_below(now) } else { Index::MAX },
             peers_below: self.released_below,
             growth_bytes: state_bytes.saturating_sub(self.stored_state_bytes).max(guess),
             has_shrunk: state_bytes < self.stored_state_bytes,

@@ -12,7 +12,7 @@ pub struct SpaceClaim {
     pub applied: Index,
     /// Whether the log between the two has no frames.
     pub is_unchanged: bool,
-    /// The log from this index on is [retained](crate::Retain).
+    /// The log from this index on is [retained](crate::Retain). It may lie beyond the log.
     pub retained_from: Index,
     /// The engine keeps the log below this index only for its peers.
     pub peers_below: Index,
