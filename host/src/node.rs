@@ -180,6 +180,10 @@ impl HostNode {
 #[async_trait]
 impl Replicator for HostNode {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
+        if self.shared.is_space_short.load(Ordering::Relaxed) {
+            let propose = |left| self.propose_frame(frame.clone(), left);
+            return Box::pin(self.waiting_for_room(within, propose)).await;
+        }
         self.propose_frame(frame, within).await
     }
 
@@ -188,6 +192,10 @@ impl Replicator for HostNode {
         frames: Vec<Frame>,
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
+        if self.shared.is_space_short.load(Ordering::Relaxed) {
+            let propose = |left| self.propose_frames(frames.clone(), left);
+            return Box::pin(self.waiting_for_room(within, propose)).await;
+        }
         self.propose_frames(frames, within).await
     }
 

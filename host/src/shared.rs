@@ -33,6 +33,8 @@ pub(crate) struct Shared {
     pub(crate) log_holds: AtomicUsize,
     /// Whether the room needs the number of pages of each new checkpoint.
     pub(crate) counts_pages: AtomicBool,
+    /// Whether a proposal may find no room, and must be kept for another attempt.
+    pub(crate) is_space_short: AtomicBool,
     status_cache: Mutex<StatusCache>,
     checkpoint_query: Mutex<CheckpointQuery>,
 }
@@ -54,6 +56,8 @@ pub(crate) struct StatusCache {
     pub(crate) fault: Option<String>,
     pub(crate) closing: bool,
     pub(crate) full: bool,
+    /// Whether the next checkpoints end that.
+    pub(crate) awaits_checkpoint: bool,
     /// Whether the log is full only because it cannot open a file.
     pub(crate) lacks_descriptors: bool,
     /// The groups that have a damaged checkpoint, and so cannot send a snapshot.
@@ -86,6 +90,7 @@ impl Shared {
             fault: None,
             closing: false,
             full: false,
+            awaits_checkpoint: false,
             lacks_descriptors: false,
             damaged: BTreeSet::new(),
             needs_log: BTreeSet::new(),
@@ -100,6 +105,7 @@ impl Shared {
             closed: watch::Sender::new(None),
             log_holds: AtomicUsize::new(0),
             counts_pages: AtomicBool::new(false),
+            is_space_short: AtomicBool::new(false),
             status_cache: Mutex::new(status_cache),
             checkpoint_query: Mutex::default(),
         }

@@ -18,8 +18,49 @@ use crate::waiters::{ProposeManyAnswer, Timed};
 const MOVE_PAUSE_FIRST: Duration = Duration::from_millis(2);
 const MOVE_PAUSE_MAX: Duration = Duration::from_millis(40);
 
+/// The pause after which a proposal checks whether a checkpoint has made room for it.
+const ROOM_PAUSE: Duration = Duration::from_millis(20);
+
 impl HostNode {
-    pub(super) async fn propose_frame(&self, mut frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
+    /// Repeats a proposal that finds no room, unless the shortage outlasts the next checkpoint.
+    /// Callers that write faster than the disk takes checkpoints are thus slowed down.
+    pub(super) async fn waiting_for_room<T, F: Future<Output = Result<T, ProposeError>>>(
+        &self,
+        within: Duration,
+        propose: impl Fn(Duration) -> F,
+    ) -> Result<T, ProposeError> {
+        let deadline = self.deadline(within);
+        let left = || deadline.saturating_sub(self.clock.now());
+        loop {
+            let answer = propose(left()).await;
+            if !matches!(answer, Err(ProposeError::StorageFull)) {
+                return answer;
+            }
+            loop {
+                let (is_full, awaits_checkpoint) = {
+                    let status = self.shared.status_cache();
+                    (status.full, status.awaits_checkpoint && !status.closing)
+                };
+                if !is_full && !left().is_zero() {
+                    break;
+                }
+                if !awaits_checkpoint || left() <= ROOM_PAUSE || !self.sleep(ROOM_PAUSE).await {
+                    return answer;
+                }
+            }
+        }
+    }
+
+    /// Returns `false` if the node's runtime has ended. The caller may be outside of any runtime.
+    async fn sleep(&self, pause: Duration) -> bool {
+        self.runtime.spawn(async move { tokio::time::sleep(pause).await }).await.is_ok()
+    }
+
+    pub(super) async fn propose_frame(
+        &self,
+        mut frame: Frame,
+        within: Duration,
+    ) -> Result<Decision, ProposeError> {
         let _span =
             trace_span!(target: "quorate::frame", "propose", node = %self.node, frame = %frame.id);
         let (began, deadline) = self.begin_call(within);
@@ -112,8 +153,7 @@ impl HostNode {
             if self.clock.now() >= call.1 {
                 return Ok(false);
             }
-            // The caller may be outside of any runtime.
-            if self.runtime.spawn(async move { tokio::time::sleep(pause).await }).await.is_err() {
+            if !self.sleep(pause).await {
                 // Without timers, the frame is rejected and proposed again until the move ends.
                 break;
             }

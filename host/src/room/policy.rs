@@ -14,7 +14,7 @@
 //! 3. Pins on older checkpoints.
 //! 4. The oldest log, whether a peer or a backup needs it. Retained log yields only if the
 //!    configuration allows it. The log that must rebuild a damaged checkpoint never does.
-//! 5. Ordinary writes.
+//! 5. Ordinary writes. They wait if the next checkpoints make room, and are refused otherwise.
 //! 6. Essential writes, when the log is down to its last spare.
 
 use quorate_engine::{SpaceClaim, Urgency};
@@ -77,6 +77,8 @@ pub(crate) struct Actions {
     pub(crate) revokes_pins: bool,
     /// Whether the estimates of the checkpoints must be exact.
     pub(crate) counts_pages: bool,
+    /// Whether there may be room for writes once checkpoints cover the log.
+    pub(crate) checkpoints_suffice: bool,
     /// Whether a node that refuses ordinary writes takes the essential ones.
     pub(crate) allows_essential: bool,
     pub(crate) space: SpaceMetrics,
@@ -104,6 +106,7 @@ pub(crate) fn decide(
         groups: Vec::new(),
         revokes_pins: budget.revokes_pins(),
         counts_pages: volume.capacity.is_some() && !budget.is_roomy,
+        checkpoints_suffice: false,
         allows_essential: log.spares >= spares.saturating_sub(1).min(1),
         space: budget.metrics(),
     };
@@ -120,6 +123,10 @@ pub(crate) fn decide(
     let held = 1 + groups.iter().map(|it| it.age_above(it.yields_through)).max().unwrap_or(0);
     actions.space.missing_bytes = budget.missing(held);
     let is_refusing = actions.space.missing_bytes > 0;
+    let kept = 1 + groups.iter().map(|it| it.age_above(it.unneeded_through)).max().unwrap_or(0);
+    // Growth is only an estimate until a checkpoint has stored it.
+    let settled = Budget { peaks: budget.peaks - budget.growth, ..budget };
+    actions.checkpoints_suffice = settled.missing(kept) == 0 && !log.is_disk_full;
     if release > 0 || is_refusing {
         let first = |group: &&GroupLog| group.shares.first().map(|it| (it.age, it.bytes));
         actions.space.log_holder = groups.iter().max_by_key(first).and_then(|it| it.holder(volume));
@@ -131,13 +138,10 @@ pub(crate) fn decide(
     limit.is_short |= groups.iter().any(|it| {
         it.age_above(it.yields_through) == oldest && it.age_above(it.claim.core.covered) < oldest
     });
-    // The way out of an exhausted log may itself need room in the log, which the reserve lends. A
-    // follower applies entries only once the record of their commit is stored behind them. And a
-    // trim leaves the last height of a validator, which the log must copy forward.
-    let unapplied = groups.iter().map(|it| it.age_above(it.claim.core.applied)).max().unwrap_or(0);
-    if log.spares == 0 && release > 0 && !budget.is_stuck && (unapplied > 0 || held < log.segments)
-    {
-        limit.files_max = limit.files_max.saturating_add(unapplied + spares);
+    // A trim leaves the last height of a validator, which the log must copy forward before it can
+    // free a segment. The reserve lends the room for that.
+    if log.spares == 0 && release > 0 && !budget.is_stuck && held < log.segments {
+        limit.files_max = limit.files_max.saturating_add(spares);
     }
 
     let for_group = |group: &GroupLog| {
@@ -173,7 +177,8 @@ pub(crate) fn needed_free_bytes(volume: &Volume, actions: &Actions) -> u64 {
 struct GroupLog {
     claim: Claim,
     shares: Vec<SegmentShare>,
-    /// The index through which the log may be trimmed now.
+    /// The index through which the log may be trimmed once a checkpoint covers it, and now.
+    unneeded_through: Index,
     yields_through: Index,
 }
 
@@ -186,12 +191,13 @@ impl GroupLog {
         if core.is_unchanged && uncovered.sum::<u64>() <= volume.segment_bytes / NEGLIGIBLE_PARTS {
             core.covered = core.applied;
         }
-        let yields_through = match (claim.needs_log, volume.may_trim_retained) {
+        let unneeded_through = match (claim.needs_log, volume.may_trim_retained) {
             (true, _) => 0,
-            (false, true) => core.covered,
-            (false, false) => core.covered.min(core.retained_from.saturating_sub(1)),
+            (false, true) => Index::MAX,
+            (false, false) => core.retained_from.saturating_sub(1),
         };
-        Self { claim, shares, yields_through }
+        let yields_through = unneeded_through.min(core.covered);
+        Self { claim, shares, unneeded_through, yields_through }
     }
 
     /// Returns the age of the oldest segment with a record above `index`, or 0 without one.

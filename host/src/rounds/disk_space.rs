@@ -19,7 +19,10 @@ impl Rounds {
         if full || self.full {
             let lacks_descriptors =
                 is_log_full && !is_refusing && self.files.log.lacks_descriptors();
+            let awaits_checkpoint = !lacks_descriptors
+                && self.room.as_ref().is_some_and(|room| room.actions.checkpoints_suffice);
             let mut status_cache = self.shared.status_cache();
+            status_cache.awaits_checkpoint = awaits_checkpoint;
             (status_cache.full, status_cache.lacks_descriptors) = (full, lacks_descriptors);
         }
         if full != self.full {
@@ -43,6 +46,7 @@ impl Rounds {
         let space = room.decide(now, claims, &needs_log, is_backup_running);
         self.shared.status_cache().metrics.space = space;
         let actions = &room.actions;
+        self.shared.is_space_short.store(!actions.groups.is_empty(), Ordering::Relaxed);
         let allows_essential = actions.allows_essential && !self.backlog.is_disk_full();
         self.groups.iter_mut().for_each(|it| it.core.allow_essential_frames(allows_essential));
         for (group, (slot, action)) in self.groups.iter_mut().zip(&actions.groups).enumerate() {

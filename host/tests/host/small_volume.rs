@@ -1,6 +1,7 @@
 //! Nodes on volumes that are smaller than the log they should retain.
 
-use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_certificate::FaultModel;
@@ -9,8 +10,8 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{
-    Decision, Driver, Durability, Frame, Health, NodeId, ProposeError, Remedy, Replicator,
-    SessionId,
+    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Frame, Health, NodeId,
+    Outcomes, ProposeError, Remedy, Replicator, RestoreError, SessionId, StateMachine,
 };
 use quorate_storage::{Disk as _, LOG_DIR, OpenMode};
 
@@ -73,7 +74,7 @@ async fn try_write(node: &dyn Replicator, serial: u64) -> bool {
     }
 }
 
-/// Writes a frame, and waits for room if the writer has outrun a checkpoint.
+/// Writes a frame, and waits for room if the node has none.
 async fn write(node: &dyn Replicator, serial: u64) {
     while !try_write(node, serial).await {
         until("room", LONG, || node.status(), |it| it.health == Health::Ready).await;
@@ -118,6 +119,49 @@ async fn raft_node_gives_up_log_kept_for_followers() {
 async fn validator_keeps_accepting_writes() {
     let cluster = QuorumCluster::new(1, FaultModel::Crash, Durability::Disk, counter());
     write_more_than_fits_and_restart(cluster).await;
+}
+
+/// A counter whose checkpoints take until the sender of this channel is dropped.
+#[derive(Debug)]
+struct Gated(Counter, Arc<Mutex<Receiver<()>>>);
+
+impl StateMachine for Gated {
+    fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        self.0.apply(batch, outcomes);
+    }
+
+    fn begin_checkpoint(&mut self) -> CheckpointPairs {
+        let gate = Arc::clone(&self.1);
+        Box::new(self.0.begin_checkpoint().inspect(move |_| _ = gate.lock().unwrap().recv()))
+    }
+
+    fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
+        self.0.restore(reader)
+    }
+}
+
+#[tokio::test]
+async fn writer_that_outruns_a_checkpoint_waits_for_it() {
+    let (opener, gate) = channel();
+    let gate = Arc::new(Mutex::new(gate));
+    let machine: Maker = Box::new(move || Box::new(Gated(Counter::default(), Arc::clone(&gate))));
+    let driver = (Local, LocalConfig::default());
+    let cluster = open(Nodes::with_driver(driver, 1, Durability::Disk, machine)).await;
+    let node = cluster.node(N1);
+    let writer = async {
+        for serial in 1..=FRAMES {
+            assert!(try_write(&*node, serial).await, "frame {serial} is refused");
+        }
+    };
+    let opener = async {
+        until("a write that waits", LONG, || node.metrics().proposals_failed, |it| *it > 0).await;
+        let impatient = frame(SESSION, 2 * FRAMES, 0, Vec::new());
+        let refused = node.propose(impatient, Duration::from_millis(100)).await;
+        assert_eq!(refused, Err(ProposeError::StorageFull));
+        drop(opener);
+    };
+    tokio::join!(writer, opener);
+    cluster.close().await;
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! A validator accepts snapshots only from peers that it has asked for missing batches.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -83,6 +84,16 @@ async fn validator_refuses_an_unsolicited_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn validator_behind_all_logs_is_sent_a_snapshot() {
+    return_after_a_trim(false).await;
+}
+
+/// Each peer closes with a checkpoint at an index of its own, which no other one can attest.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_is_attested_after_staggered_restarts() {
+    return_after_a_trim(true).await;
+}
+
+async fn return_after_a_trim(restarts: bool) {
     let (cluster, shards) = cluster().await;
     let away = NodeId::new(4);
     let group = |node: u64| cluster.node(NodeId::new(node)).status().groups.remove(0);
@@ -97,7 +108,17 @@ async fn validator_behind_all_logs_is_sent_a_snapshot() {
         let options = PutOptions::default().within(LONG);
         kv.put(&shard, &key, &[7; 4 << 10], options).await.unwrap();
     }
-    let reached = group(1).applied;
+    let mut checkpoints = BTreeSet::new();
+    // The writer's own node goes last.
+    for id in [3, 2, 1].into_iter().filter(|_| restarts) {
+        kv.put(&shard, b"last", &[7], PutOptions::default().within(LONG)).await.unwrap();
+        let written = group(1).applied;
+        until("the write", LONG, || group(id).applied, |applied| *applied >= written).await;
+        cluster.stop(NodeId::new(id)).await;
+        cluster.start(NodeId::new(id)).await.unwrap();
+        assert!(checkpoints.insert(group(id).checkpoint), "n{id} shares one of {checkpoints:?}");
+    }
+    let reached = group(2).applied;
     cluster.start(away).await.unwrap();
     until("what it missed", LONG, || group(4).applied, |applied| *applied >= reached).await;
     assert!(group(4).log_first > missed, "its log starts after the snapshot");

@@ -130,7 +130,7 @@ fn deletes_replace_a_checkpoint_that_no_longer_fits() {
     let Some(_disk) = Mount::new(data.clone(), "size=300m") else {
         return quorate_conformance::skip("this process may not mount a file system");
     };
-    let _node = cluster.serve_all();
+    let nodes = cluster.serve_all();
     let text = "x".repeat(100_000);
     let line = |key| format!(r#"{{"org":"o","ns":"n","op":"put","key":"{key}","text":"{text}"}}"#);
     let lines: String = (0..100).map(|key| line(key) + "\n").collect();
@@ -144,5 +144,9 @@ fn deletes_replace_a_checkpoint_that_no_longer_fits() {
     wait_until(|| cluster.run(&["status"]).out.contains("MiB more on its disk"));
     cluster.ok(&["kv", "del", "o/n", "--prefix", ""]);
     wait_until(|| cluster.run(&["--within", "2s", "kv", "put", "app/a", "key", "value"]).code == 0);
+    // The new checkpoint must have the pairs of the one that it has replaced.
+    cluster.close(nodes);
+    let _nodes = cluster.serve_all();
     assert_eq!(cluster.ok(&["kv", "get", "app/a", "kept"]).out, "value");
+    assert_ne!(cluster.run(&["kv", "get", "o/n", "0"]).code, 0);
 }

@@ -140,15 +140,27 @@ fn group_without_frames_gets_a_checkpoint_only_for_much_log() {
 }
 
 #[test]
-fn exhausted_log_gets_more_files_only_if_no_checkpoint_can_help() {
-    let files_max = |covered, applied| {
-        let node = Node::new(10, 10, covered);
-        node.with(|volume, it| (volume.log.spares, it.core.applied) = (0, applied))
-            .decide()
-            .limit
-            .files_max
+fn exhausted_log_gets_more_files_only_to_finish_a_trim() {
+    let files_max = |covered| {
+        Node::new(10, 10, covered).with(|it, _| it.log.spares = 0).decide().limit.files_max
     };
-    assert_eq!([files_max(0, 100), files_max(0, 60), files_max(100, 100)], [9, 14, 11]);
+    assert_eq!([0, 100].map(files_max), [9, 11]);
+}
+
+#[test]
+fn writes_wait_only_if_a_checkpoint_makes_room() {
+    let waits = |node: Node| {
+        let actions = node.decide();
+        assert!(actions.space.missing_bytes > 0);
+        actions.checkpoints_suffice
+    };
+    let behind = Node::new(9, 10, 0);
+    assert!(waits(behind));
+    assert!(waits(Node::new(9, 1, 0).with(|_, it| it.core.growth_bytes = 50 * MIB)));
+    assert!(!waits(Node::new(5, 1, 0)), "the state is too large");
+    assert!(!waits(behind.with(|_, it| it.needs_log = true)));
+    assert!(!waits(behind.with(|_, it| it.file.is_disk_full = true)));
+    assert!(!waits(behind.with(|it, _| it.may_trim_retained = false)));
 }
 
 #[test]
