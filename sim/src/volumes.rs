@@ -149,7 +149,11 @@ fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
             // The pieces in which a group counts its retained log do not scale down.
             host.retain.bytes = 0;
         }
-        Case::EndlessRetention => (host.trim_on_low_space, host.retain.bytes) = (false, u64::MAX),
+        Case::EndlessRetention => {
+            (host.trim_on_low_space, host.retain.bytes) = (false, u64::MAX);
+            // The log of the first writes must fit, too.
+            volume += state_bytes;
+        }
         Case::AmpleSpace => volume = 1 << 30,
         _ => {}
     }
