@@ -124,8 +124,9 @@ pub(crate) fn decide(
     actions.space.missing_bytes = budget.missing(held);
     let is_refusing = actions.space.missing_bytes > 0;
     let kept = 1 + groups.iter().map(|it| it.age_above(it.unneeded_through)).max().unwrap_or(0);
-    // Growth is only an estimate until a checkpoint has stored it.
-    let settled = Budget { peaks: budget.peaks - budget.growth, ..budget };
+    // Growth is only an estimate until a checkpoint has stored it, and a trim may let one through.
+    let is_stuck = budget.is_stuck && held >= log.segments;
+    let settled = Budget { peaks: budget.peaks - budget.growth, is_stuck, ..budget };
     actions.checkpoints_suffice = settled.missing(kept) == 0 && !log.is_disk_full;
     if release > 0 || is_refusing {
         let first = |group: &&GroupLog| group.shares.first().map(|it| (it.age, it.bytes));

@@ -156,6 +156,7 @@ fn writes_wait_only_if_a_checkpoint_makes_room() {
     };
     let behind = Node::new(9, 10, 0);
     assert!(waits(behind));
+    assert!(waits(Node::new(20, 10, 90).with(|_, it| it.file.is_disk_full = true)));
     assert!(waits(Node::new(9, 1, 0).with(|_, it| it.core.growth_bytes = 50 * MIB)));
     assert!(!waits(Node::new(5, 1, 0)), "the state is too large");
     assert!(!waits(behind.with(|_, it| it.needs_log = true)));
