@@ -19,7 +19,9 @@ use crate::revocations::Revocations;
 use crate::services::with_verifier;
 use crate::tasks::Tasks;
 use crate::transports::Transports;
-use crate::{Config, ConfigError, Drivers, Namespaces, Node, NodeError, builtin, preflight};
+use crate::{
+    Config, ConfigError, Drivers, Namespaces, Node, NodeError, builtin, dropped_nodes, preflight,
+};
 
 /// Builds a node with custom drivers, transports, shard services or a custom clock.
 #[derive(Debug)]
@@ -122,7 +124,8 @@ impl NodeBuilder {
     ///
     /// `difference` is the text that the failed start has named. [`open`](Self::open) then copies
     /// the data directory, and continues in a new timeline, which holds effects. It changes nothing
-    /// if there is another difference, or none.
+    /// if there is another difference, or none. The setting `node.consent`, or the file `CONSENT`
+    /// in the data directory, may have the text instead.
     ///
     /// With custom shards or a custom machine, pass the text to [`builtin::switch_with`] instead.
     #[cfg(feature = "hosted")]
@@ -164,8 +167,12 @@ impl NodeBuilder {
     ///
     /// See [`Node::open`].
     pub async fn open(mut self) -> Result<Node, NodeError> {
+        dropped_nodes::await_release(&self.config).await;
         #[cfg(feature = "hosted")]
-        if let Some(difference) = self.other_outcomes.take_if(|_| self.shards.is_none()) {
+        if self.shards.is_none()
+            && let Some(difference) =
+                crate::other_outcomes::consents(&self.config, self.other_outcomes.take())
+        {
             let Self { config, drivers, types, .. } = &self;
             crate::other_outcomes::accept(
                 config.clone(),
@@ -224,6 +231,7 @@ impl NodeBuilder {
         self,
         mut machine: Box<dyn StateMachine>,
     ) -> Result<Node<()>, NodeError> {
+        dropped_nodes::await_release(&self.config).await;
         let readers = machine.own_disk().and_then(|database| database.readers());
         if readers.is_some() && machine.begin_checkpoint().next().is_some() {
             let problem = "the wrapper of a database has state of its own, which each restart \
@@ -372,6 +380,7 @@ impl NodeBuilder {
                 revocations,
                 tasks,
                 operators: config.node.operators.clone(),
+                directory: dropped_nodes::Directory::of(&config),
                 #[cfg(feature = "quic")]
                 life,
                 #[cfg(all(feature = "raft", feature = "quic"))]

@@ -10,13 +10,16 @@ use quorate_replicator::{
     Role, Transport, join_unordered,
 };
 
-/// Total timeout for closing locks, and for the transfers or the checkpoint. A healthy cluster
-/// needs only a few round trips.
+/// Total timeout for closing locks, for the transfers, and for the checkpoint of a member. A
+/// healthy cluster needs only a few round trips.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The part of that timeout for locks, so that a guard that is never dropped leaves time for the
 /// transfers.
 const LOCKS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The timeout for the checkpoint of a single node, which keeps an edited program from a replay.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of [`Node::close_with_report`](crate::Node::close_with_report).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,13 +32,22 @@ pub struct CloseReport {
     pub transfers: BTreeMap<GroupId, Result<NodeId, AdminError>>,
 }
 
+/// The checkpoint before a close. The next program is judged by the values that it has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LastCheckpoint {
+    /// A single node has no peer with the results of its commands.
+    Required,
+    /// A member stores only what its peers have confirmed, so it must still run meanwhile.
+    IfQuick,
+}
+
 /// Closes a node. It spawns no task and sets no timer, so that it works on any thread.
 pub(crate) async fn close(
     replicator: &dyn Replicator,
     transport: Option<&dyn Transport>,
     locks: Option<&Locks>,
     clock: &dyn Clock,
-    makes_checkpoint: bool,
+    last_checkpoint: Option<LastCheckpoint>,
 ) -> Result<CloseReport, CloseError> {
     let deadline = clock.now().saturating_add(PREPARE_TIMEOUT);
     let mut if_cancelled = CloseOnDrop(Some(replicator));
@@ -48,15 +60,26 @@ pub(crate) async fn close(
         Some(transport) => hand_over(replicator, transport, clock, deadline).await,
         None => BTreeMap::new(),
     };
-    if makes_checkpoint
-        && let Err(AdminError::Unfinished { reason }) =
-            replicator.checkpoint(deadline.saturating_sub(clock.now())).await
-    {
-        tracing::warn!("the next start may replay commands, because {reason}");
-    }
+    let checkpoint = match last_checkpoint.filter(|_| is_running(&replicator.health())) {
+        Some(LastCheckpoint::Required) => replicator.checkpoint(CHECKPOINT_TIMEOUT).await,
+        Some(LastCheckpoint::IfQuick) => {
+            if let Err(error) = replicator.checkpoint(deadline.saturating_sub(clock.now())).await {
+                tracing::info!("the node closes without a last checkpoint: {error}");
+            }
+            Ok(())
+        }
+        None => Ok(()),
+    };
     if_cancelled.0 = None;
     replicator.close().await?;
-    Ok(CloseReport { transfers })
+    match checkpoint {
+        // Another call has closed the node.
+        Ok(()) | Err(AdminError::Closed) => Ok(CloseReport { transfers }),
+        Err(AdminError::Unfinished { reason } | AdminError::Refused { reason }) => {
+            Err(CloseError::NoCheckpoint { reason })
+        }
+        Err(error) => Err(CloseError::NoCheckpoint { reason: error.to_string() }),
+    }
 }
 
 pub(crate) fn is_running(health: &Health) -> bool {

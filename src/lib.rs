@@ -156,6 +156,7 @@ mod cold;
 mod config;
 mod disk_shortage;
 mod drivers;
+mod dropped_nodes;
 mod duration;
 mod error;
 #[cfg(all(feature = "raft", feature = "quic"))]

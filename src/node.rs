@@ -26,7 +26,9 @@ use quorate_state::{Activator, EffectHandler, State, Types, run_effects_until};
 #[cfg(feature = "watch")]
 use quorate_watch::{Watch, WatchError, WatchOptions};
 
+use crate::close::LastCheckpoint;
 use crate::cold::Cooler;
+use crate::dropped_nodes::Directory;
 use crate::problem_kind::ProblemKind;
 use crate::problems::{Problems, Reports};
 use crate::revocations::Revocations;
@@ -38,9 +40,9 @@ use crate::{CloseReport, LeadershipWatch, Measurement, NodeError, close};
 /// `S` is [`Namespaces`] for the built-in key-value store, or `()` for a custom state machine. A
 /// reference or an `Arc` of either coerces to one of `Node<dyn Debug + Send + Sync>`.
 ///
-/// Dropping the node without calling [`close`](Self::close) loses no accepted frames, but the data
-/// directory is only released some time later. A clone of one of its handles, such as its [`Kv`],
-/// keeps a dropped node running.
+/// Dropping the node without calling [`close`](Self::close) loses no accepted frames. The data
+/// directory is released some time later, for which the next `open` in this process waits. A clone
+/// of one of its handles, such as its [`Kv`], keeps a dropped node running.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -76,6 +78,7 @@ pub struct Node<S: ?Sized = Namespaces> {
     revocations: Arc<Revocations>,
     tasks: Tasks,
     operators: Vec<String>,
+    directory: Directory,
     #[cfg(feature = "quic")]
     life: Arc<crate::life::Life>,
     /// `None` unless the node has a cluster's secret.
@@ -104,6 +107,7 @@ pub(crate) struct Opened {
     pub(crate) revocations: Arc<Revocations>,
     pub(crate) tasks: Tasks,
     pub(crate) operators: Vec<String>,
+    pub(crate) directory: Directory,
     #[cfg(feature = "quic")]
     pub(crate) life: Arc<crate::life::Life>,
     #[cfg(all(feature = "raft", feature = "quic"))]
@@ -159,6 +163,7 @@ impl Node<()> {
             revocations: opened.revocations,
             tasks: opened.tasks,
             operators: opened.operators,
+            directory: opened.directory,
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
@@ -217,6 +222,7 @@ impl Node<Namespaces> {
             revocations: opened.revocations,
             tasks: opened.tasks,
             operators: opened.operators,
+            directory: opened.directory,
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
@@ -336,10 +342,14 @@ impl Node<Namespaces> {
 }
 
 impl<S: ?Sized> Node<S> {
-    /// Lets a single node activate the new versions of its types, so that even its first read sees
-    /// migrated values. A cluster serves the old versions until all members have the new ones.
+    /// Lets a single node activate its types, so that even its first call meets their versions and
+    /// defaults. A cluster serves the old versions until all members have the new ones.
     pub(crate) async fn upgrade_types_if_alone(&self) {
-        let is_outdated = |it: &TypeStatus| !it.is_current && it.active_version.is_some();
+        // A database needs no activation of its first version.
+        let is_outdated = |it: &TypeStatus| match it.is_database {
+            true => !it.is_current && it.active_version.is_some(),
+            false => !it.is_defined(),
+        };
         if let Some(activator) = &self.activator
             && self.problems.shards.iter().flat_map(Shards::types).any(|it| is_outdated(&it))
             && self.replicator.status().groups.iter().all(is_alone)
@@ -597,13 +607,15 @@ impl<S: ?Sized> Node<S> {
     /// Shuts the node down and releases its data directory. It may be called again.
     ///
     /// The node first [closes its locks](Locks::close), and transfers the groups that it leads to
-    /// other voters. A single node with types or a database makes a [checkpoint](Self::checkpoint)
-    /// instead. Together these steps take at most two seconds. It then waits for a running call of
-    /// the state machine, and for a second for the checkpoints that are in progress or cheap.
+    /// other voters. With types, it also makes a [checkpoint](Self::checkpoint). A member has two
+    /// seconds for all that. A single node with types or a database has a minute for its
+    /// checkpoint. The node then waits for a running call of the state machine, and for a second
+    /// for the checkpoints that are in progress or cheap.
     ///
     /// # Errors
     ///
-    /// The node had stopped because of a fault. It is closed nevertheless.
+    /// The node had stopped because of a fault, or the checkpoint of a single node has failed. It
+    /// is closed nevertheless.
     ///
     /// # Cancel safety
     ///
@@ -625,19 +637,24 @@ impl<S: ?Sized> Node<S> {
     pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
         let Self { replicator, transport, locks, clock, cooler, activator, .. } = self;
         activator.iter().for_each(Activator::stop);
-        let makes_checkpoint = activator.is_some() && {
+        let last_checkpoint = activator.as_ref().and_then(|_| {
             let status = replicator.status();
-            status.durability == Durability::Disk && status.groups.iter().all(is_alone)
-        };
+            match status.groups.iter().all(is_alone) {
+                _ if status.durability != Durability::Disk => None,
+                true => Some(LastCheckpoint::Required),
+                false => self.database.is_none().then_some(LastCheckpoint::IfQuick),
+            }
+        });
         let report = close::close(
             &**replicator,
             transport.as_deref(),
             locks.as_ref(),
             &**clock,
-            makes_checkpoint,
+            last_checkpoint,
         )
         .await;
         self.tasks.stop();
+        self.directory.released();
         if let Some(cooler) = cooler {
             cooler.stop();
         }

@@ -1,10 +1,26 @@
 //! Carries out [`NodeBuilder::accept_other_outcomes`](crate::NodeBuilder::accept_other_outcomes).
 
 use quorate_host::{SwitchError, SwitchOptions, data_dir_info};
-use quorate_replicator::OpenError;
+use quorate_replicator::{Durability, OpenError};
 use quorate_shard::ShardsBuilder;
 
 use crate::{Config, Drivers, NodeError};
+
+/// Returns the differences that the builder has `given`, and those in the setting `node.consent`
+/// and in the file `CONSENT`.
+///
+/// The host reads that file, too, and reports a failure to do so.
+pub(crate) fn consents(config: &Config, given: Option<String>) -> Option<String> {
+    let is_stored = config.node.durability == Durability::Disk;
+    let file =
+        is_stored.then(|| std::fs::read(config.node.data_dir.join("CONSENT")).ok()).flatten();
+    // Without these bytes, UTF-16 has the same text.
+    let text = String::from_iter(file.into_iter().flatten().filter(|it| *it != 0).map(char::from));
+    let text = format!("{text},{}", config.node.consent);
+    let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '/');
+    let ids = words.filter(|it| it.contains('/')).map(String::from);
+    given.into_iter().chain(ids).reduce(|all, next| all + "," + &next)
+}
 
 pub(crate) async fn accept(
     mut config: Config,

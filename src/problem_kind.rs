@@ -350,17 +350,16 @@ impl ProblemKind {
                  validators and keys."
             }
             Self::FieldsDropped => {
-                "If a newer program has added the field, upgrade this node too. If the field was \
-                 renamed, upgrade no further node, and keep the old name as \
-                 `#[serde(alias = \"…\")]`. Then run `quorate repair --group` on a member, or see \
-                 docs/mistakes.md for the copy `kept-*` in the data directory. Otherwise delete \
-                 that copy, and restart the node later."
+                "If you meant to drop it, delete the copy `kept-*` in the data directory, and \
+                 restart the node later. If a newer program has added it, upgrade this node too. \
+                 Otherwise upgrade no further node, and keep the field, or its old name as \
+                 `#[serde(rename = \"…\")]`; docs/mistakes.md says how to get its data back."
             }
             Self::CommandsReapplied => {
-                "If you have changed what an existing command does, stop the node, rename its data \
-                 directory, move the copy to the old name, and start and close the earlier \
-                 program. The copy lacks all writes since this start. Otherwise delete it; a \
-                 restart ends this problem."
+                "If you have changed what an existing command does, stop the node, replace the \
+                 other files of its data directory with those of the copy, and start and close \
+                 the earlier program. The copy lacks all writes since the first start of this \
+                 one. Otherwise close the node, which ends this problem, and delete the copy."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

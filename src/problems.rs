@@ -104,7 +104,7 @@ impl Problems {
             shards.and_then(|it| Some((ProblemKind::ValueOverLimit, it.oversized_values()?))),
             shards.and_then(|it| Some((ProblemKind::EffectsWaiting, it.waiting_effects()?))),
             shards.and_then(|it| Some((ProblemKind::EncodingUnstable, it.unstable_encoding()?))),
-            shards.and_then(|it| dropped_fields(it, &metrics)),
+            shards.and_then(|it| Some((ProblemKind::FieldsDropped, it.dropped_fields()?))),
             metrics.commands_reapplied.clone().map(|it| (ProblemKind::CommandsReapplied, it)),
             status.groups.iter().find_map(|it| Some((ProblemKind::GroupHalted, it.halt.clone()?))),
             status.groups.iter().find_map(|it| {
@@ -186,11 +186,6 @@ fn unstorable(shards: &Shards) -> Found {
         [first, others @ ..] => format!("{first}; neither can {} other values", others.len()),
     };
     Some((ProblemKind::ValueNotStorable, message))
-}
-
-fn dropped_fields(shards: &Shards, metrics: &Metrics) -> Found {
-    let parts = shards.dropped_fields().into_iter().chain(metrics.checkpoint_copy_failure.clone());
-    Some((ProblemKind::FieldsDropped, parts.reduce(|all, next| all + "; " + &next)?))
 }
 
 fn moves(shards: &Shards) -> Found {

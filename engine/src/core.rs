@@ -106,8 +106,8 @@ pub struct HostCore<C: Responders> {
     wants_note: bool,
     wants_approval: bool,
     wants_rewind: bool,
-    /// The duty to keep a checkpoint, once it has arisen.
-    wants_copy: Option<bool>,
+    /// Whether the shell has yet to judge the edits of the restored state.
+    is_newly_restored: bool,
     /// Whether the state machine has types or a database.
     has_application: bool,
     /// The kind of the fault that the shell reports with [`fail`](Self::fail).

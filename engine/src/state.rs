@@ -11,6 +11,7 @@ mod loan;
 pub(crate) mod omissions;
 mod origin;
 pub(crate) mod other_outcomes;
+mod previewing;
 pub(crate) mod sessions;
 pub(crate) mod skip;
 mod skipping;

@@ -4,23 +4,53 @@
 //! nodes of one build compare their values.
 
 use std::fs::File;
-use std::hash::{DefaultHasher, Hasher as _};
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::sync::LazyLock;
 
-/// How many leading bytes of the executable are hashed. They contain the sizes of its sections, and
-/// usually a build id from the linker.
+/// How many leading bytes of the executable are hashed if they contain an id from the linker.
 const HEAD_BYTES: u64 = 256 << 10;
 
-/// The id of this executable, or 0 if it cannot be read.
-pub(crate) static BUILD: LazyLock<u64> = LazyLock::new(|| identify().unwrap_or(0));
+/// The notes of an ELF file follow its headers, within this many bytes.
+const NOTES_BYTES: usize = 4 << 10;
 
-fn identify() -> io::Result<u64> {
+/// The id of this executable, or `None` if it cannot be read.
+pub(crate) static BUILD: LazyLock<Option<u64>> = LazyLock::new(|| {
     // The first path works even after an upgrade has replaced the file.
-    let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?))?;
-    let mut bytes = file.metadata()?.len().to_le_bytes().to_vec();
-    file.take(HEAD_BYTES).read_to_end(&mut bytes)?;
-    let mut hasher = DefaultHasher::new();
-    hasher.write(&bytes);
-    Ok(hasher.finish())
+    let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?));
+    file.and_then(|file| identify(file.metadata()?.len(), file)).ok()
+});
+
+fn identify(length: u64, mut file: impl Read) -> io::Result<u64> {
+    let (mut head, mut hasher) = (Vec::new(), blake3::Hasher::new());
+    file.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+    hasher.update(&length.to_le_bytes()).update(&head);
+    if !has_linker_id(&head) {
+        hasher.update_reader(file)?;
+    }
+    Ok(u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash is longer")))
+}
+
+/// Looks for the header of an `NT_GNU_BUILD_ID` note with an id of at least eight bytes.
+fn has_linker_id(head: &[u8]) -> bool {
+    let (words, _) = head[..head.len().min(NOTES_BYTES)].as_chunks();
+    let is_note = |it: &[[u8; 4]]| {
+        matches!([it[0], it[1], it[2]].map(u32::from_ne_bytes), [4, 8..=64, 3])
+            && it[3] == *b"GNU\0"
+    };
+    head.starts_with(b"\x7fELF") && words.windows(4).any(is_note)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_byte_counts_unless_the_linker_has_left_an_id() {
+        let note = [[4, 20, 3].map(u32::to_ne_bytes).as_flattened(), b"GNU\0"].concat();
+        let differs = |notes: &[u8]| {
+            let file = |last| [b"\x7fELF", notes, &vec![0; HEAD_BYTES as usize], &[last]].concat();
+            identify(1, &file(0)[..]).unwrap() != identify(1, &file(1)[..]).unwrap()
+        };
+        assert!(differs(&[]) && !differs(&note));
+    }
 }

@@ -31,6 +31,9 @@ pub struct HostConfig {
     pub protocol_max: ProtocolVersion,
     /// Whether to create a missing or empty data directory. If not, opening it fails.
     pub create_if_missing: bool,
+    /// The ids of the edits to replicated types that the operator accepts, between commas. The file
+    /// `CONSENT` in the data directory may have further ones.
+    pub consent: String,
     /// Whether callers, the log thread and the runtime may run the node's rounds, which saves
     /// thread switches. With `false`, or if the state machine
     /// [may block](quorate_replicator::StateMachine::may_block), the engine thread runs all rounds.
@@ -89,6 +92,7 @@ impl Default for HostConfig {
             forward: core.forward,
             protocol_max: core.protocol_max,
             create_if_missing: true,
+            consent: String::new(),
             inline_rounds: true,
             snapshots: SnapshotsConfig::default(),
             requests_max: 64 << 10,

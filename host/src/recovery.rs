@@ -11,6 +11,7 @@ use quorate_replicator::{GroupId, OpenError, Position};
 use quorate_storage::{DataDir, Group, LogReader};
 
 use crate::databases::open_copy;
+use crate::edits::{Edits, Found};
 use crate::offline::{Offline, corrupt, turn, unreplayable};
 use crate::waiters::NoResponders;
 
@@ -25,6 +26,7 @@ pub(crate) struct Forked {
     pub(crate) groups: Vec<HandOver>,
     /// The first difference of each group. The operator must accept all of them.
     pub(crate) other_outcomes: Vec<OtherOutcomes>,
+    pub(crate) edits: Vec<Found>,
 }
 
 impl Offline<'_> {
@@ -32,7 +34,7 @@ impl Offline<'_> {
     /// `damage` says why the log may be incomplete.
     pub(crate) fn fork(
         &self,
-        directory: &DataDir,
+        (directory, guard): (&DataDir, &Edits),
         log: &LogReader,
         damage: Option<String>,
         mut groups: Vec<GroupStores>,
@@ -57,21 +59,22 @@ impl Offline<'_> {
         }
         let (mut unused, mut forked_at) = (skip.to_vec(), BTreeMap::new());
         // No group forks before all are replayed, because they settle torn moves together.
-        let states = 'replay: loop {
-            let mut states = Vec::new();
+        let (states, edits) = 'replay: loop {
+            let (mut states, mut edits) = (Vec::new(), Vec::new());
             for ((number, stored), mut machine) in (0..).zip(&groups).zip(self.machines(true)?) {
                 let (group, last) = (GroupId::new(number), log.last(Group::new(number)));
                 let is_behind = stored.checkpoints.latest().is_some_and(|it| it.index > last);
                 if is_behind || (damage.is_some() && last == 0) {
                     let mut checkpoint = open_copy(group, &mut *machine, stored.checkpoint()?)?;
                     let checkpoint = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
-                    states.push(Newest::Stored(
-                        ReplayReplica::new(group, machine, checkpoint)?.into(),
-                    ));
+                    let mut replica = ReplayReplica::new(group, machine, checkpoint)?;
+                    edits.push(Found::of_replica(&mut replica));
+                    states.push(Newest::Stored(replica.into()));
                     continue;
                 }
                 let skipped = &mut notes.entry(group).or_default().skipped;
                 let mut core = self.begin(group, machine, stored, directory, Vec::new())?;
+                edits.extend(Found::of_core(&mut core, &guard.foreign(group, stored)));
                 core.leave_out(skipped.clone(), forked_at.get(&group).copied());
                 core.tolerate_other_outcomes();
                 if let Err(error) = turn(&mut core) {
@@ -86,8 +89,9 @@ impl Offline<'_> {
                 }
                 states.push(Newest::Replayed(core.into()));
             }
-            break states;
+            break (states, edits);
         };
+        guard.check_offline(&edits)?;
         check_all_used(&unused)?;
         let found = Vec::from_iter(states.iter().filter_map(|state| match state {
             Newest::Replayed(core) => core.other_outcomes().cloned(),
@@ -109,7 +113,7 @@ impl Offline<'_> {
                 left.missing = Some(format!("the batches after index {kept}, because {damage}"));
             }
         }
-        Ok(Forked { groups: forked, other_outcomes: found })
+        Ok(Forked { groups: forked, other_outcomes: found, edits })
     }
 }
 

@@ -25,6 +25,7 @@ use quorate_storage::{
 
 use crate::consent;
 use crate::databases::open_copy;
+use crate::edits::{Edits, Found};
 use crate::offline::{Offline, corrupt, unreplayable};
 use crate::switch::SwitchError;
 
@@ -139,6 +140,7 @@ impl Offline<'_> {
     ) -> Result<(DataDir, Vec<GroupRestored>), OpenError> {
         let (mut chunks, mut found) = (chunks.peekable(), Vec::new());
         let (mut left, mut restored) = (Vec::<HandOver>::new(), Vec::new());
+        let (guard, mut edits) = (Edits::of(&directory, self.config)?.checked(), Vec::new());
         let mut machines = self.machines(true)?.peekable();
         let router = machines.peek().and_then(|first| first.router());
         let (fork, mut timeline, mut replayed) = (self.timeline_fork()?, None, Vec::new());
@@ -149,8 +151,10 @@ impl Offline<'_> {
         for ((group, backup), machine) in (0..).map(GroupId::new).zip(&head.groups).zip(machines) {
             let mut replica =
                 self.load_checkpoint(&directory, group, machine, backup, &mut chunks)?;
+            let mut edited = Found::of_replica(&mut replica);
             let until = until.and_then(|times| times.get(group.number() as usize).copied());
-            replay(&mut replica, group, backup, until, &mut chunks)?;
+            replay((&mut replica, &mut edited), group, backup, until, &mut chunks)?;
+            edits.push(edited);
             found.extend(replica.other_outcomes().cloned());
             restored
                 .push(GroupRestored { position: replica.position(), history: replica.history() });
@@ -160,6 +164,7 @@ impl Offline<'_> {
         if let Some(chunk) = chunks.next().transpose()? {
             return Err(corrupt(format!("the backup has {chunk:?} out of order")));
         }
+        guard.check_offline(&edits)?;
         consent::check(&found, accepted)?;
         // Each group stops at a moment by its own clock, which can tear a move. Another moment
         // avoids that, whereas the fork must settle the torn moves of a local backup.
@@ -174,7 +179,7 @@ impl Offline<'_> {
             SwitchError::Open(self.unusable(&format!("cannot {what}: {problem}")))
         };
         match self.found_groups(directory, left, false, &failed) {
-            Ok((directory, _)) => Ok((directory, restored)),
+            Ok((directory, _)) => guard.remember(&edits).map(|()| (directory, restored)),
             Err(SwitchError::Open(error)) => Err(error),
             Err(error) => Err(corrupt(error)),
         }
@@ -240,7 +245,7 @@ impl Offline<'_> {
 
 /// Applies the log of the backup, and then the later batches up to the log time `until`.
 fn replay(
-    replica: &mut ReplayReplica,
+    (replica, edited): (&mut ReplayReplica, &mut Found),
     group: GroupId,
     backup: &BackupGroup,
     mut until: Option<LogTime>,
@@ -266,6 +271,8 @@ fn replay(
             if entry.index - 1 != replica.position().index {
                 return Err(incomplete(replica));
             }
+            // A backup does not say which build has written its log.
+            edited.replays_other_build |= replica.preview(&entry, &mut edited.edits);
             replica.advance(&entry).map_err(|cause| unreplayable(format!("{group}: {cause}")))?;
             if entry.index == end {
                 replica.compare_history(backup.history);

@@ -22,6 +22,7 @@ use quorate_replicator::{Clock, NodeId};
 use crate::added_groups::AddedGroups;
 use crate::appliers::Appliers;
 use crate::command::{Command, ForGroup};
+use crate::edits::Edits;
 use crate::evidence::EvidenceLog;
 use crate::files::{Files, LogSide};
 use crate::group_slot::GroupSlot;
@@ -54,6 +55,8 @@ pub(crate) struct Rounds {
     pub(crate) runtime_time: Option<RuntimeTime>,
     pub(crate) files: Files,
     pub(crate) notes: Notes,
+    /// `None` without replicated types.
+    pub(crate) edits: Option<Edits>,
     /// None on a node that keeps no checkpoints.
     pub(crate) checkpoints: Option<Worker<CheckpointWork>>,
     pub(crate) close_deadline: CloseDeadline,

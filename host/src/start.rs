@@ -23,6 +23,7 @@ use crate::damage::quorum_query::Answerer;
 use crate::damage::scrub::{Scrub, Scrubbing, Sources};
 use crate::databases::open_copy;
 use crate::driver::ConfiguredDriver;
+use crate::edits::{Edits, Found, checkpoint_of};
 use crate::evidence::EvidenceLog;
 use crate::files::{self, Files, Purpose};
 use crate::group_slot::GroupSlot;
@@ -32,7 +33,6 @@ use crate::meter::Meter;
 use crate::network::Network;
 use crate::node::HostNode;
 use crate::notes::Notes;
-use crate::other_build::{self, Replay};
 use crate::peer_reports::PeerReports;
 use crate::placement::Placement;
 use crate::room::Room;
@@ -46,7 +46,7 @@ use crate::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
 use crate::spreads::Spreads;
 use crate::watchdog::Watchdog;
 use crate::workers::CloseDeadline;
-use crate::{HostConfig, dropped_fields, lockstep, workers};
+use crate::{HostConfig, lockstep, workers};
 
 /// Opens the data directory, recovers its state, and starts the threads.
 pub(crate) fn start(
@@ -96,7 +96,8 @@ pub(crate) fn start(
     });
     let notes = Notes::of(&opened.directory);
     let mut noted = notes.for_start(config.all_groups())?;
-    let (mut slots, mut stores, mut replays) = (Vec::new(), Vec::new(), Vec::new());
+    let mut edits = has_types.then(|| Edits::of(&opened.directory, config)).transpose()?;
+    let (mut slots, mut stores, mut found, mut ends) = (vec![], vec![], vec![], vec![]);
     for ((number, mut stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
         let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
         let mut note = noted.remove(&group).unwrap_or_default();
@@ -113,11 +114,9 @@ pub(crate) fn start(
             )?,
             None => open_copy(group, &mut *machine, stored.checkpoint()?)?,
         };
-        let (covered, log) =
-            (stored.checkpoints.latest().map_or(0, |it| it.index), &stored.recovered.entries);
-        replays.extend(
-            machine.application().filter(|_| has_types).map(|it| Replay::of(it, covered, log)),
-        );
+        let covered = checkpoint_of(&stored);
+        let foreign = edits.as_ref().map(|it| it.foreign(group, &stored)).unwrap_or_default();
+        ends.push(covered.max(stored.recovered.entries.last().map_or(0, |it| it.index)));
         let start = Start {
             members: env.members.clone(),
             incarnation: opened.directory.store(),
@@ -135,20 +134,19 @@ pub(crate) fn start(
             marker::write(&*opened.directory.root(), &[]);
         }
         let mut core = core?;
+        found.extend(Found::of_core(&mut core, &foreign));
         let tag_at = &|index| reader.tag(Group::new(group.number()), index);
         core.set_retained_log(RetainedLog { tag_at, may_be_outdated });
         core.enable_jobs();
         if !inbox.is_lockstep() {
-            core.set_build(*crate::build_id::BUILD);
+            // Unknown builds differ from all others.
+            core.set_build(crate::build_id::BUILD.unwrap_or(seed));
             core.run_reads_with(crate::read_threads::run);
         }
         core.set_approval(note.panic.as_ref().and_then(|_| notes.approval(group)));
         core.enable_notes(note);
         slots.push(GroupSlot::new(core));
         stores.push(Arc::new(stored.checkpoints));
-    }
-    if has_types {
-        dropped_fields::check(&mut slots, &*opened.directory.root())?;
     }
     let is_alone = slots.iter().all(|slot| slot.core.is_alone());
     let now = env.clock.now();
@@ -157,7 +155,6 @@ pub(crate) fn start(
         forget_former_peers(&**transport, &statuses);
     }
     let shared = Arc::new(Shared::new(Arc::clone(&inbox), statuses, config.groups));
-    let keep = dropped_fields::keeper(&opened.directory, Arc::clone(&shared));
     let thread_failed = |error: io::Error| OpenError::Driver {
         driver: driver.name().into(),
         problem: format!("a thread could not be started: {error}"),
@@ -192,12 +189,13 @@ pub(crate) fn start(
         let space = room.decide(now, claims, &BTreeSet::new(), false);
         shared.status_cache().metrics.space = space;
         room.expire();
-        if has_types && config.disk.is_none() {
-            let (directory, kept_free) = (&opened.directory, room.needed_free_bytes());
-            let message =
-                other_build::check(directory, &env.data_dir, &replays, is_alone, kept_free);
-            shared.status_cache().metrics.commands_reapplied = message;
-        }
+    }
+    if let Some(edits) = &mut edits {
+        let on_real_disk = room.as_ref().filter(|_| config.disk.is_none());
+        let place =
+            on_real_disk.map(|it| (&opened.directory, &*env.data_dir, it.needed_free_bytes()));
+        let problem = edits.check_start(&found, (is_alone, ends), place)?;
+        shared.status_cache().metrics.commands_reapplied = problem;
     }
     let scrub = survey.map(|survey| {
         let (directory, shared) = (&opened.directory, Arc::clone(&shared));
@@ -229,7 +227,7 @@ pub(crate) fn start(
         let (shared, deadline) = (Arc::clone(&shared), close_deadline.clone());
         let snapshots = snapshots.clone();
         let started =
-            workers::checkpoints(stores, has_databases, snapshots, reader, shared, deadline, keep);
+            workers::checkpoints(stores, has_databases, snapshots, reader, shared, deadline);
         writer = Some(started.map_err(thread_failed)?);
     }
     let inspectors: Vec<_> = slots.iter().map(|slot| slot.core.inspector()).collect();
@@ -257,6 +255,7 @@ pub(crate) fn start(
         runtime_time,
         files,
         notes,
+        edits,
         checkpoints: writer,
         close_deadline,
         fetches,

@@ -36,6 +36,7 @@ use thiserror::Error;
 use crate::damage::marker;
 use crate::damage::opening::open_error;
 use crate::databases::open_stopped;
+use crate::edits::{Edits, Found, REAPPLIES};
 use crate::files::Purpose;
 use crate::notes::Notes;
 use crate::offline::{Offline, turn, unreplayable};
@@ -101,7 +102,8 @@ pub struct SwitchOptions {
     pub from_this_replica: bool,
     /// Where to back up the directory before the switch. The path must not exist, or must be an
     /// empty directory. The default is the data directory's path plus `.before-switch-N`, with the
-    /// first free N from 1.
+    /// first free N from 1. It lies inside the data directory if that is the root of a volume, if
+    /// its parent cannot be written, or if a single node only accepts other outcomes.
     pub backup: Option<PathBuf>,
     /// Also accepts the current driver as the new one. With `from_this_replica`, this recovers from
     /// a lost quorum.
@@ -121,11 +123,16 @@ impl SwitchOptions {
         self.from_this_replica || self.accept_other_outcomes.is_some()
     }
 
+    /// Whether the switch only accepts the other outcomes of a single node.
+    const fn is_consent(&self) -> bool {
+        self.forks() && !self.from_this_replica
+    }
+
     /// Returns the groups, if these options accept all that their fork changes.
     fn consent_to(
         &self,
-        Forked { mut groups, other_outcomes }: Forked,
-    ) -> Result<Vec<HandOver>, SwitchError> {
+        Forked { mut groups, other_outcomes, edits }: Forked,
+    ) -> Result<(Vec<HandOver>, Vec<Found>), SwitchError> {
         if !self.from_this_replica {
             if other_outcomes.is_empty() {
                 return Err(SwitchError::SameOutcomes);
@@ -136,7 +143,7 @@ impl SwitchOptions {
             groups.iter_mut().for_each(|it| it.missing = None);
         }
         match consent::check(&other_outcomes, self.accept_other_outcomes.as_deref()) {
-            Ok(()) => Ok(groups),
+            Ok(()) => Ok((groups, edits)),
             Err(error) if self.accept_other_outcomes.is_some() => {
                 Err(SwitchError::NotAccepted(error))
             }
@@ -306,6 +313,9 @@ pub struct PendingSwitch {
     name: String,
     groups: Vec<HandOver>,
     options: SwitchOptions,
+    edits: (Edits, Vec<Found>),
+    /// A copy of the present data, which a start has made.
+    copy: Option<PathBuf>,
 }
 
 impl fmt::Debug for PendingSwitch {
@@ -337,33 +347,49 @@ impl Offline<'_> {
         };
         stored.iter_mut().try_for_each(|stored| stored.verify().map(drop))?;
         let notes = Notes::of(&directory).all(self.config.all_groups())?;
-        let groups = match options.forks() {
+        let guard = Edits::of(&directory, self.config)?;
+        let copy = guard.current_copy(&self.env.data_dir, &stored);
+        let (groups, found) = match options.forks() {
             true => {
-                let forked =
-                    self.fork(&directory, &log.reader(), damage, stored, notes, &options.skip)?;
-                options.consent_to(forked)?
+                let (data, skip) = ((&directory, &guard), &options.skip);
+                options.consent_to(self.fork(
+                    data,
+                    &log.reader(),
+                    damage,
+                    stored,
+                    notes,
+                    skip,
+                )?)?
             }
             false => {
                 check_all_used(&options.skip)?;
-                self.hand_over(&directory, stored, notes)?
+                self.hand_over((&directory, &guard), stored, notes)?
             }
         };
         drop(log);
-        let name = self.env.data_dir.display().to_string();
-        let options = options.clone();
-        Ok(PendingSwitch { directory, from: self.driver.name(), name, groups, options })
+        Ok(PendingSwitch {
+            directory,
+            from: self.driver.name(),
+            name: self.env.data_dir.display().to_string(),
+            groups,
+            options: options.clone(),
+            edits: (guard, found),
+            copy: copy.filter(|_| options.is_consent() && options.backup.is_none()),
+        })
     }
 
     /// Replays each group, and hands it over if this node has all its decisions.
     fn hand_over(
         &self,
-        directory: &DataDir,
+        (directory, guard): (&DataDir, &Edits),
         stored: Vec<GroupStores>,
         mut notes: BTreeMap<GroupId, Note>,
-    ) -> Result<Vec<HandOver>, SwitchError> {
+    ) -> Result<(Vec<HandOver>, Vec<Found>), SwitchError> {
+        let mut found = Vec::new();
         let hand_over = |(group, stored)| {
             let mut core =
                 self.begin(group, (self.machine)(group), &stored, directory, Vec::new())?;
+            found.extend(Found::of_core(&mut core, &guard.foreign(group, &stored)));
             core.leave_out(notes.remove(&group).unwrap_or_default().skipped, None);
             turn(&mut core)?;
             core.hand_over(false).map_err(|error| match error {
@@ -371,7 +397,9 @@ impl Offline<'_> {
                 error => unreplayable(error).into(),
             })
         };
-        (0..).map(GroupId::new).zip(stored).map(hand_over).collect()
+        let groups: Result<_, _> = (0..).map(GroupId::new).zip(stored).map(hand_over).collect();
+        guard.check_offline(&found)?;
+        Ok((groups?, found))
     }
 
     /// See [`Hosted::take_over`](crate::Hosted::take_over).
@@ -380,11 +408,14 @@ impl Offline<'_> {
         leaving: PendingSwitch,
         agrees: &dyn Fn() -> Result<(), SwitchError>,
     ) -> Result<SwitchReport, SwitchError> {
-        let PendingSwitch { mut directory, from, name, groups, options } = leaving;
+        let PendingSwitch { mut directory, from, name, groups, options, edits, copy } = leaving;
         if from == self.driver.name() && !options.allow_same_driver {
             return Err(SwitchError::Same { directory: name, driver: from.into() });
         }
-        let backup = Backup::begin(&self.env.data_dir, options.backup.clone())?;
+        let backup = match copy {
+            Some(path) => Backup { path, is_new: false, is_complete: true },
+            None => Backup::begin(&self.env.data_dir, &options)?,
+        };
         let bytes = directory.bytes().unwrap_or(0);
         let space = SpaceNeeded {
             directory: name.clone(),
@@ -393,12 +424,10 @@ impl Offline<'_> {
             backup: backup.path.display().to_string(),
             backup_bytes: bytes,
         };
-        let built = generated_key::copy(&self.env.data_dir, directory.store(), &backup.path)
-            .and_then(|()| {
-                directory.copy_to(&RealDisk::new(&backup.path)).map_err(io::Error::other)
-            })
+        let built = backup
+            .fill(&directory, &self.env.data_dir)
             .map_err(|error| space.failed("copy the data directory", &error))
-            .and_then(|_| self.build(&directory, groups, options.forks(), &space))
+            .and_then(|()| self.build(&directory, groups, options.forks(), &space))
             .and_then(|built| agrees().map(|()| built));
         let (begun, groups) = match built {
             Ok(built) => built,
@@ -416,7 +445,13 @@ impl Offline<'_> {
             backup: space.backup,
         })?;
         generated_key::remove_others(&self.env.data_dir, directory.store());
-        let (node, backup) = (self.env.node, backup.path);
+        let (node, backup, (guard, found)) = (self.env.node, backup.path, edits);
+        if let Err(error) = guard.remember(&found) {
+            tracing::warn!("{error}");
+        }
+        if found.iter().any(|it| it.replays_other_build) {
+            tracing::warn!("{REAPPLIES}; the data from before is in {}", backup.display());
+        }
         Ok(SwitchReport { from, to: self.driver.name(), node, backup, groups })
     }
 
@@ -558,12 +593,22 @@ struct Backup {
     path: PathBuf,
     /// Whether the switch created the directory.
     is_new: bool,
+    /// Whether it had the copy before the switch.
+    is_complete: bool,
 }
 
 impl Backup {
     /// Checks the path and creates the directory if it is missing.
-    fn begin(data_dir: &Path, wanted: Option<PathBuf>) -> Result<Self, SwitchError> {
-        let path = wanted.unwrap_or_else(|| default_backup_path(data_dir));
+    fn begin(data_dir: &Path, options: &SwitchOptions) -> Result<Self, SwitchError> {
+        let default = |is_inside| Self::at(default_backup_path(data_dir, is_inside));
+        match &options.backup {
+            Some(path) => Self::at(path.clone()),
+            // A service may write nothing but its data directory.
+            None => default(options.is_consent()).or_else(|_| default(true)),
+        }
+    }
+
+    fn at(path: PathBuf) -> Result<Self, SwitchError> {
         let refused =
             |problem: String| SwitchError::Backup { path: path.display().to_string(), problem };
         let io = |error: io::Error| refused(format!("{error}; name another with `--backup`"));
@@ -581,11 +626,22 @@ impl Backup {
             // Create it like a data directory: durably, and accessible only to its owner.
             RealDisk::new(&path).create_dir_all("").map_err(io)?;
         }
-        Ok(Self { path, is_new })
+        Ok(Self { path, is_new, is_complete: false })
+    }
+
+    fn fill(&self, directory: &DataDir, data_dir: &Path) -> io::Result<()> {
+        if self.is_complete {
+            return Ok(());
+        }
+        generated_key::copy(data_dir, directory.store(), &self.path)?;
+        directory.copy_to(&RealDisk::new(&self.path)).map(drop).map_err(io::Error::other)
     }
 
     /// Removes the backup after a failed switch. Ignores errors, since leftovers only waste space.
     fn remove(&self) {
+        if self.is_complete {
+            return;
+        }
         if self.is_new {
             let _ = fs::remove_dir_all(&self.path);
             return;
@@ -597,9 +653,9 @@ impl Backup {
     }
 }
 
-/// Returns the first free path of the form `{data_dir}.before-switch-N`. It is inside a directory
-/// that is the root of a volume, because the parent of that may not outlast a container.
-fn default_backup_path(data_dir: &Path) -> PathBuf {
+/// Returns the first free path of the form `{data_dir}.before-switch-N`. It also `is_inside` a
+/// directory that is the root of a volume, because the parent of that may not outlast a container.
+fn default_backup_path(data_dir: &Path, is_inside: bool) -> PathBuf {
     let path = data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned());
     let name = path.file_name().unwrap_or_else(|| OsStr::new("data"));
     let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
@@ -607,7 +663,7 @@ fn default_backup_path(data_dir: &Path) -> PathBuf {
     let numbered = |number: u64| {
         let mut name = name.to_owned();
         name.push(format!(".before-switch-{number}"));
-        if is_volume { path.join(name) } else { path.with_file_name(name) }
+        if is_inside || is_volume { path.join(name) } else { path.with_file_name(name) }
     };
     (1..).map(numbered).find(|path| !path.exists()).expect("some number is unused")
 }

@@ -1,6 +1,6 @@
 //! Worker threads for slow file I/O. Each runs one job at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::{self, Debug, Display};
 use std::sync::atomic::Ordering;
@@ -107,8 +107,6 @@ impl<J: Send + 'static> Worker<J> {
 pub(crate) enum CheckpointWork {
     /// Store a checkpoint, with the content of a database if it is an export.
     Store(usize, CheckpointJob, Option<Export>, Option<Review>),
-    /// Copy the newest checkpoint. No other is stored until that has succeeded.
-    Keep(usize),
     /// Provide the newest checkpoint for a core that rewinds.
     Rewind(usize),
     /// Read the whole newest checkpoint, expected at this index, and report its seal.
@@ -125,9 +123,6 @@ pub(crate) enum CheckpointWork {
     Retry,
 }
 
-/// See [`DataDir::checkpoint_keeper`](quorate_storage::DataDir::checkpoint_keeper).
-pub(crate) type Keep = Box<dyn Fn(Group, Index) -> std::io::Result<()> + Send>;
-
 /// Starts the thread that stores checkpoints and installs snapshots.
 pub(crate) fn checkpoints(
     stores: Vec<Arc<CheckpointStore>>,
@@ -136,7 +131,6 @@ pub(crate) fn checkpoints(
     reader: LogReader,
     shared: Arc<Shared>,
     deadline: CloseDeadline,
-    keep: Keep,
 ) -> std::io::Result<Worker<CheckpointWork>> {
     let waiting = BTreeMap::new();
     let mut checkpoints = Checkpoints {
@@ -148,8 +142,6 @@ pub(crate) fn checkpoints(
         deadline,
         waiting,
         carried: BTreeMap::new(),
-        keep,
-        unkept: BTreeSet::new(),
     };
     if checkpoints.shared.inbox.is_lockstep() {
         return Ok(Worker::Inline(Box::new(move |job| checkpoints.take(job))));
@@ -170,9 +162,6 @@ struct Checkpoints {
     waiting: BTreeMap<usize, CheckpointWrite>,
     /// The changes of rejected and superseded checkpoints, by group.
     carried: BTreeMap<usize, Carried>,
-    keep: Keep,
-    /// The groups whose newest checkpoint must still be copied.
-    unkept: BTreeSet<usize>,
 }
 
 /// The backoff state for a full disk.
@@ -284,10 +273,6 @@ impl Checkpoints {
                     self.store(group, write);
                 }
             }
-            CheckpointWork::Keep(group) => {
-                self.unkept.insert(group);
-                self.is_kept(group);
-            }
             CheckpointWork::Rewind(group) => {
                 self.carried.remove(&group);
                 let pin = contained(|| self.stores[group].pin());
@@ -322,20 +307,7 @@ impl Checkpoints {
         }
     }
 
-    /// Copies the newest checkpoint if that is due. Returns whether another may replace it.
-    fn is_kept(&mut self, group: usize) -> bool {
-        if !self.unkept.contains(&group) {
-            return true;
-        }
-        let number = Group::new(u32::try_from(group).expect("a group index fits in u32"));
-        let kept = (self.keep)(number, self.stores[group].latest().map_or(0, |it| it.index));
-        kept.is_ok() && self.unkept.remove(&group)
-    }
-
     fn store(&mut self, group: usize, write: CheckpointWrite) {
-        if !self.is_kept(group) {
-            return drop(self.waiting.insert(group, write));
-        }
         let (store, is_abandoned) = (&self.stores[group], || self.deadline.has_passed());
         let attempt = || match self.has_databases {
             true => store_position(store, &write).map(|()| true),
@@ -493,9 +465,8 @@ mod tests {
         let opening = Opening { store: [1; 16], durable_lsn: 0, floors, mode: LogMode::Create };
         let (log, _) = Log::open(Arc::new(SimDisk::new(1)), LogConfig::small(), &opening).unwrap();
         let (shared, deadline) = (Arc::clone(shared), CloseDeadline::default());
-        let keep = Box::new(|_, _| Ok(()));
         let mut worker =
-            checkpoints(vec![store], false, None, log.reader(), shared, deadline, keep).unwrap();
+            checkpoints(vec![store], false, None, log.reader(), shared, deadline).unwrap();
         job.into_iter().for_each(|job| worker.submit(CheckpointWork::Store(0, job, None, None)));
         assert!(worker.join());
     }

@@ -1,15 +1,17 @@
 //! Hooks with which the host handles panics and nondeterminism in replicated types or a database.
 
+mod edit;
 mod read_gate;
 
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
+pub use edit::{Edit, Program};
 pub use read_gate::{Applying, Read, ReadGate, Reading, RunningRead};
 use serde::{Deserialize, Serialize};
 
-use crate::{Frame, Position, TimelineId};
+use crate::{Frame, LogTime, Position, TimelineId};
 
 /// A state machine that runs code of the application.
 pub trait Application {
@@ -49,6 +51,24 @@ pub trait Application {
     /// Returns what that checkpoint has, and the next one will lack.
     fn dropped_fields(&self) -> Option<&DroppedFields> {
         None
+    }
+
+    /// Returns how this program differs from that checkpoint, for each type that it has activated.
+    fn edits(&self) -> Vec<Edit> {
+        Vec::new()
+    }
+
+    /// Returns how the commands of this program differ from those that a frame activates.
+    fn edit_of(&self, activation: &Frame) -> Option<Edit> {
+        let _ = activation;
+        None
+    }
+
+    /// Returns whether a batch with these frames and this time may run a step of the application,
+    /// if no batch since that checkpoint has run one.
+    fn may_run_step(&self, frames: &[Frame], log_time: LogTime) -> bool {
+        let _ = log_time;
+        frames.iter().any(|frame| self.is_command(frame))
     }
 
     /// Returns whether a start from the last checkpoint would run steps of the application again.

@@ -539,6 +539,15 @@ pub enum CloseError {
         /// The cause, and how to recover.
         cause: String,
     },
+    /// A single node with types or a database could not make its last checkpoint.
+    #[error(
+        "the node has closed without its last checkpoint: {reason}; nothing is lost, but the next \
+         start applies commands again, so start and close this program before an edited one"
+    )]
+    NoCheckpoint {
+        /// Why the checkpoint has failed.
+        reason: String,
+    },
 }
 
 into_error!(CloseError, Fault);

@@ -12,7 +12,9 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Instant;
 
-use quorate_replicator::application::{Application, Culprit, DroppedFields, ReadGate, Review};
+use quorate_replicator::application::{
+    Application, Culprit, DroppedFields, Edit, ReadGate, Review,
+};
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Moved, Outcomes,
@@ -46,6 +48,7 @@ use crate::rows::PREFETCH_KEYS;
 use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
 use crate::state::apply::TypeOperation;
+use crate::state::edits::{self, may_migrate};
 use crate::state::extension::validate as validate_command;
 use crate::state::wire::{COMMAND, COMPLETE_EFFECT, KINDS as TYPE_KINDS, is_command};
 use crate::state::{admission, migration, runner};
@@ -666,6 +669,21 @@ impl Application for ShardMachine {
 
     fn dropped_fields(&self) -> Option<&DroppedFields> {
         self.core.types.group.dropped.get()
+    }
+
+    fn edits(&self) -> Vec<Edit> {
+        self.core.types.group.edits.get().cloned().unwrap_or_default()
+    }
+
+    fn edit_of(&self, activation: &Frame) -> Option<Edit> {
+        edits::of_activation(&self.extensions.types.0, access::operation_of(&activation.payload))
+    }
+
+    fn may_run_step(&self, frames: &[Frame], log_time: LogTime) -> bool {
+        let types = &self.core.types;
+        let runs = |operation| is_command(operation) || may_migrate(operation, &types.group);
+        types.restored_deadline.is_some_and(|deadline| deadline <= log_time)
+            || frames.iter().any(|frame| runs(access::operation_of(&frame.payload)))
     }
 
     fn would_replay(&self) -> bool {

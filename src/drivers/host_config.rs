@@ -25,6 +25,7 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.protocol_max =
         ProtocolVersion::from_number(node.protocol_max).unwrap_or(ProtocolVersion::V1);
     host.create_if_missing = node.create_if_missing;
+    host.consent.clone_from(&node.consent);
     host.scrub_interval = node.scrub_interval;
     host.inline_rounds = node.inline_rounds;
     host.requests_max = count(limits.requests_max);

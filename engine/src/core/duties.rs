@@ -25,8 +25,7 @@ pub struct Duties {
     pub reads_approval: bool,
     /// Whether to call `HostCore::rewind`, and to drop the pairs of a rejected checkpoint.
     pub rewinds: bool,
-    /// Whether to copy the newest checkpoint before another one replaces it, because it has fields
-    /// that this program drops.
+    /// Always `false`. See `HostCore::take_edits`.
     pub keeps_checkpoint: bool,
     /// A job to run. Report its result with `HostCore::job_finished`.
     pub job: Option<MachineJob>,
@@ -55,7 +54,7 @@ impl<C: Responders> HostCore<C> {
             note: self.note.take_if(|_| std::mem::take(&mut self.wants_note)),
             reads_approval: std::mem::take(&mut self.wants_approval),
             rewinds: std::mem::take(&mut self.wants_rewind),
-            keeps_checkpoint: self.wants_copy.as_mut().is_some_and(std::mem::take),
+            keeps_checkpoint: false,
             job: self.next_job(),
             export: checkpoint.and_then(|_| self.jobs.export.take()),
             review: checkpoint.and_then(|_| self.integrity.review()),

@@ -1,7 +1,8 @@
 //! The core's part in letting the code of an application change between two starts.
 
 use quorate_driver_api::RetainedLog;
-use quorate_replicator::application::DroppedFields;
+use quorate_replicator::application::{DroppedFields, Edit};
+use quorate_storage::Entry;
 
 use super::HostCore;
 use crate::calls::responders::Responders;
@@ -27,8 +28,22 @@ impl<C: Responders> HostCore<C> {
     }
 
     /// Returns the fields of the restored checkpoint that this program drops.
+    #[deprecated(note = "use `take_edits`")]
     pub fn dropped_fields(&mut self) -> Option<&DroppedFields> {
         self.state.application()?.dropped_fields()
+    }
+
+    /// Returns how this program differs from the checkpoint or the snapshot that was restored since
+    /// the last call, if one was. Judge that before the next turn.
+    pub fn take_edits(&mut self) -> Option<Vec<Edit>> {
+        std::mem::take(&mut self.is_newly_restored).then_some(())?;
+        Some(self.state.application()?.edits())
+    }
+
+    /// Returns whether an entry may run a step of the application, and adds the edits of the
+    /// commands that it activates. Call this before the first turn.
+    pub fn preview(&mut self, entry: &Entry, edits: &mut Vec<Edit>) -> bool {
+        self.state.preview(entry, edits)
     }
 
     /// Returns whether this node is the only member.
@@ -44,14 +59,6 @@ impl<C: Responders> HostCore<C> {
             is_stored && self.status.is_alone() && application.would_replay();
         if !self.condition().is_serving() {
             self.state.suspect(self.integrity.last_confirmed(), self.state.applied());
-        }
-    }
-
-    /// Runs after a checkpoint or a snapshot was restored. It asks for one copy only, because the
-    /// snapshots of another program could otherwise fill the disk.
-    pub(super) fn keep_checkpoint_if_fields_drop(&mut self) {
-        if !self.log.is_volatile() && self.dropped_fields().is_some() {
-            self.wants_copy.get_or_insert(true);
         }
     }
 }

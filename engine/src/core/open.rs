@@ -113,9 +113,9 @@ impl<C: Responders> HostCore<C> {
         if let Some(reading) = clock.reading(now) {
             engine.queue(reading);
         }
-        let mut core = Self {
+        Ok(Self {
             has_application: state.application().is_some(),
-            wants_copy: None,
+            is_newly_restored: !is_state_lost,
             forwarder: Forwarder::new(&config, seed),
             batcher: Batcher::new(&config),
             admission: Admission::new(config),
@@ -139,8 +139,6 @@ impl<C: Responders> HostCore<C> {
             admin: Administration::new(node, seed),
             status,
             meter: Meter::default(),
-        };
-        core.keep_checkpoint_if_fields_drop();
-        Ok(core)
+        })
     }
 }

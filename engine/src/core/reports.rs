@@ -215,7 +215,7 @@ impl<C: Responders> HostCore<C> {
         self.reads.markers.release(|marker| marker.index <= index);
         self.subscriptions.gap();
         self.engine.queue(Input::Applied { index, state: self.state.history_hash().history });
-        self.keep_checkpoint_if_fields_drop();
+        self.is_newly_restored = true;
         self.notify(Event::Installed);
         self.set_aside_if_halted();
     }

@@ -59,10 +59,7 @@ impl<C: Responders> HostCore<C> {
     /// Makes a checkpoint due if the group has changed, and storing that is cheap. Returns whether
     /// it did. Call this when the node begins to close.
     pub fn checkpoint_before_close(&mut self) -> bool {
-        // After an edit, a member with types could store a value that the others do not have.
-        let has_types = self.has_application && !self.state.has_database();
-        !has_types
-            && self.can_advance()
+        self.can_advance()
             && self.condition().is_serving()
             && self.checkpoints.schedule.request_if_cheap(self.state.applied())
     }

@@ -190,9 +190,10 @@ impl Integrity {
         let way_out = state.departure.first.as_ref().filter(|_| status.is_alone()).map(|other| {
             let (id, consequences) = (other.id(), OtherOutcomes::CONSEQUENCES);
             format!(
-                "{other}: {HISTORY_ADVICE}. Or go on with the outcomes of this program: \
-                 `NodeBuilder::accept_other_outcomes(\"{id}\")` or `quorate recover \
-                 --accept-other-outcomes {id}` copies the data first. {consequences}"
+                "{other}: {HISTORY_ADVICE}. Or go on with the outcomes of this program, \
+                 after a copy of the data: add \"{id}\" to the file CONSENT in the data directory, \
+                 or pass it to `NodeBuilder::accept_other_outcomes`; with `App`, or with custom \
+                 shards, run `quorate recover --accept-other-outcomes {id}`. {consequences}"
             )
         });
         self.fail(FaultKind::Diverged, way_out.unwrap_or(cause));

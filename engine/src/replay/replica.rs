@@ -1,6 +1,7 @@
 //! The state of a group without an engine, which applies stored batches.
 
 use quorate_driver_api::{BatchDecoder, DecodedBatch, HistoryHash, ProtocolVersion, StateHash};
+use quorate_replicator::application::Edit;
 use quorate_replicator::{
     Commit, Decision, Frame, FrameRole, GroupId, LogTime, NodeId, Position, Rejection, Reply,
     RestoreError, StateMachine, Timeline,
@@ -65,6 +66,16 @@ impl ReplayReplica {
     /// Returns the timeline of the state.
     pub const fn timeline(&self) -> Timeline {
         self.state.timeline()
+    }
+
+    /// Returns how this program differs from the checkpoint.
+    pub fn edits(&mut self) -> Vec<Edit> {
+        self.state.application().map(|it| it.edits()).unwrap_or_default()
+    }
+
+    /// See [`HostCore::preview`](crate::HostCore::preview).
+    pub fn preview(&mut self, entry: &Entry, edits: &mut Vec<Edit>) -> bool {
+        self.state.preview(entry, edits)
     }
 
     /// Lets [`advance`](Self::advance) go on when the history differs from the recorded one.

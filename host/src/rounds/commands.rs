@@ -7,12 +7,24 @@ use quorate_engine::Packet;
 
 use super::Rounds;
 use crate::command::{Command, ForGroup};
+use crate::edits::Found;
+use crate::group_slot::GroupSlot;
 use crate::peer_reports::Report;
 use crate::room::Room;
 use crate::snapshots::SnapshotReport;
 use crate::spreads::Groups;
 
 impl Rounds {
+    /// Stops a group that has just restored a snapshot which this program must not use.
+    fn check_snapshot(&mut self, group: usize) {
+        let GroupSlot { core, effects, .. } = &mut self.groups[group];
+        let Some(guard) = &self.edits else { return };
+        let Some(found) = Found::of_core(core, &[]) else { return };
+        if let Err(refusal) = guard.check_snapshot(&found) {
+            core.fail(refusal.to_string(), effects);
+        }
+    }
+
     pub(super) fn handle(&mut self, now: Duration, command: Command) {
         if let Some(time) = &mut self.runtime_time {
             time.finished(&command);
@@ -35,9 +47,13 @@ impl Rounds {
                     _ => {}
                 }
                 let ends_job = matches!(command, ForGroup::JobFinished(_));
+                let may_restore = ends_job || matches!(command, ForGroup::Installed(_));
                 if self.is_current(group, &command) {
                     self.meter.command(now, group, &command);
                     self.groups[group].handle(now, command);
+                }
+                if may_restore {
+                    self.check_snapshot(group);
                 }
                 if ends_job {
                     self.continue_close(now, group);

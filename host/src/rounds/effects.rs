@@ -87,9 +87,6 @@ impl Rounds {
         for fetch in slot.effects.fetches.drain(..) {
             self.fetches.submit((group, fetch));
         }
-        if let (true, Some(worker)) = (duties.keeps_checkpoint, &mut self.checkpoints) {
-            worker.submit(CheckpointWork::Keep(group));
-        }
         // Store before installing: a checkpoint from this turn is older than the snapshot.
         if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &mut self.checkpoints) {
             if self.room.as_ref().is_some_and(|room| room.actions.revokes_pins) {

@@ -15,6 +15,7 @@ mod deploy;
 mod dev;
 mod docs;
 mod driver_switch;
+mod edited_restore;
 mod embedding;
 mod etcd;
 mod events;

@@ -108,9 +108,9 @@ impl<'a> TypeOperation<'a> {
                 let (name, definition, shape) = wire::read_definition(body)?;
                 // Panic instead of refusing, because a refusal would differ from the result on
                 // other nodes.
-                let own = self.registry.check(name, &definition, Some(&shape), true);
-                let own = own.unwrap_or_else(|problem| panic!("{problem}"));
-                self.core.types.defined.push((own.name, definition, shape));
+                let checked = self.registry.check(name, &definition, Some(&shape), true);
+                checked.unwrap_or_else(|problem| panic!("{problem}"));
+                self.core.types.defined.push((name.into(), definition, shape));
                 self.changed_catalog(body, answer)
             }
             EFFECTS_DONE => self.effects_done(body, answer),
@@ -142,7 +142,7 @@ impl<'a> TypeOperation<'a> {
     ) -> Result<bool, Refusal> {
         let version = self.core.types.group.catalog().version_for(name, command);
         let version = version.map_err(|detail| Refusal::Other { code: COMMAND, detail })?;
-        let own = self.registry.get(name).expect("checked when the type became active");
+        let own = self.registry.get(name).expect("`knows` has decoded the command");
         let (namespace, now) = (self.shard.key().clone(), self.state.time(self.now));
         let circumstances = Context::new(namespace, self.position, now).with_version(version);
         let circumstances = circumstances.of_type(own.name, self.core.protocol);

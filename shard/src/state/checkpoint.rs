@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use quorate_replicator::application::{Digests, Review};
-use quorate_replicator::{CheckpointPairs, GroupId, Pair, Position};
+use quorate_replicator::{CheckpointPairs, GroupId, LogTime, Pair, Position};
 
 use super::catalog::{Catalog, Definition, GroupTypes, Shape, ValueId};
 use super::encoding::{Encoding, TRIALS_FROM_PROTOCOL};
@@ -27,10 +27,12 @@ pub(crate) struct TypesState {
     pub(crate) recent: RecentSteps,
     /// The protocol version of the restored checkpoint, or 0.
     pub(crate) restored_under: u8,
+    /// The earliest deadline of a value in that checkpoint.
+    pub(crate) restored_deadline: Option<LogTime>,
     /// The encoding of the marked values in checkpoints.
     pub(super) marked: Encoding,
     /// The types that become active at the end of the current batch.
-    pub(super) defined: Vec<(&'static str, Definition, Shape)>,
+    pub(super) defined: Vec<(String, Definition, Shape)>,
     /// The values that have changed or gone since the last checkpoint.
     changed: BTreeMap<ValueId, Arc<Shard>>,
     pub(super) stored: Arc<Mutex<Stored>>,
@@ -50,6 +52,7 @@ impl TypesState {
             steps: Steps::default(),
             recent: RecentSteps::default(),
             restored_under: 0,
+            restored_deadline: None,
             marked: Encoding::Guessed,
             defined: Vec::new(),
             changed: BTreeMap::new(),

@@ -33,7 +33,9 @@ impl TypesExtension {
         match kind {
             COMMAND | COMPLETE_EFFECT => {
                 let Some((name, command)) = wire::read_command(kind, body) else { return Ok(()) };
-                let own = self.0.get(name)?;
+                let own = self.0.get(name).map_err(|problem| {
+                    format!("{problem}, at least until a checkpoint covers its last command")
+                })?;
                 old_commands::check(own, &types.group, command).map_err(|problem| {
                     format!(
                         "the command cannot be decoded as one of type `{name}`: {problem:.160}; \
@@ -43,10 +45,10 @@ impl TypesExtension {
                 hidden_fields::check(own, types, command)
             }
             ACTIVATE => decode_body(body).map_or(Ok(()), |(name, it): (_, Definition)| {
-                self.0.check(name, &it, None, is_alone()).map(drop)
+                self.0.check(name, &it, None, is_alone())
             }),
             DEFINE => wire::read_definition(body).map_or(Ok(()), |(name, it, shape)| {
-                self.0.check(name, &it, Some(&shape), is_alone()).map(drop)
+                self.0.check(name, &it, Some(&shape), is_alone())
             }),
             _ => Ok(()),
         }

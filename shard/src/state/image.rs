@@ -12,16 +12,16 @@ mod entries;
 
 use std::any::{Any, TypeId};
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use quorate_replicator::RestoreError;
 use quorate_replicator::msgpack::{MARK, recording_ignored, split_at_extensions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::catalog::short_hash;
-use super::dropped_fields;
 use super::encoding::draft::Draft;
 use super::encoding::findings::Findings;
 use super::encoding::legacy::protocol_5;
@@ -30,6 +30,8 @@ use super::encoding::unstable::Unstable;
 use super::encoding::writer::{Error, Header, Writer, Written};
 use super::encoding::{Encoding, decode_nested, difference};
 use super::guard::catching;
+use super::schema::Schema;
+use super::schema::paths::{self, Paths};
 use super::stored_map::{self, EntryEcho, Frozen, Pairs, pair_key};
 use crate::limits::STORED_DEPTH_MAX;
 
@@ -235,31 +237,61 @@ impl fmt::Debug for Image {
     }
 }
 
-/// Decodes a value from its pairs, and returns it with its image and its
-/// [dropped fields](dropped_fields). `marked` is the encoding of the checkpoint's marked values.
+/// The bytes from which a value was decoded, and the addresses in them, or in its pairs, that serde
+/// has ignored.
+pub(super) struct Decoded {
+    whole: Vec<u8>,
+    ignored: BTreeSet<usize>,
+}
+
+impl Decoded {
+    /// Adds the paths in which the stored `pairs` differ from the `image` of the decoded value.
+    pub(super) fn compare(
+        &self,
+        (pairs, image): (&Pairs, &Image),
+        schema: &Schema,
+        paths: &mut Paths,
+    ) -> Result<(), RestoreError> {
+        let again = image.pairs().map_err(RestoreError::new)?;
+        let whole = joined(&image.fields, &again).map_err(RestoreError::new)?;
+        let written = paths::Encoded { whole: &whole, pairs: &again };
+        let stored = paths::Encoded { whole: &self.whole, pairs };
+        let matters = |keys: &[&str]| {
+            let entries = pairs.iter().filter(|_| image.encoding == Encoding::Plain);
+            let entries = entries.map(|(key, entry)| (key.clone(), hiding(keys, entry))).collect();
+            let fields = hiding(keys, &self.whole);
+            let reload =
+                || (image.reload)(&fields, &Arc::new(entries), image.encoding)?.finish()?.pairs();
+            catching(reload).flatten().ok().is_none_or(|without| without != again)
+        };
+        schema.compare((stored, &self.ignored), Some((written, &matters)), paths);
+        Ok(())
+    }
+}
+
+/// Copies `bytes`, with unknown names in place of those `keys` that lie within them.
+fn hiding(keys: &[&str], bytes: &[u8]) -> Vec<u8> {
+    let mut copy = bytes.to_vec();
+    for key in keys.iter().filter(|key| bytes.as_ptr_range().contains(&key.as_ptr())) {
+        copy[key.as_ptr().addr() - bytes.as_ptr().addr()..][..key.len()].fill(1);
+    }
+    copy
+}
+
+/// Decodes a value from its pairs. `marked` is the encoding of the checkpoint's marked values.
 pub(super) fn restore<T: Serialize + DeserializeOwned>(
     pairs: &Arc<Pairs>,
     marked: Encoding,
-) -> Result<(T, Image, Vec<String>), String> {
+) -> Result<(T, Image, Decoded), String> {
     let fields = fields_of(pairs);
-    let encoding = if Encoding::of(&fields) == Encoding::Plain { Encoding::Plain } else { marked };
-    let whole = joined(&fields, pairs)?;
+    let (encoding, whole) = match Encoding::of(&fields) {
+        Encoding::Plain => (Encoding::Plain, fields),
+        _ => (marked, with_entries(&fields, pairs)?),
+    };
     let (value, ignored) = recording_ignored(|| decode_joined::<T>(&whole, pairs));
     let value = value?;
     let image = Sketch::of(&value, encoding)?.finish()?;
-    if ignored.is_empty() {
-        return Ok((value, image, Vec::new()));
-    }
-    let again = image.pairs()?;
-    let written = joined(&image.fields, &again)?;
-    let dropped = dropped_fields::find(&parts(&whole, pairs), &ignored, &parts(&written, &again));
-    Ok((value, image, dropped))
-}
-
-/// Returns all that [`decode_joined`] reads.
-fn parts<'a>(whole: &'a [u8], pairs: &'a Pairs) -> Vec<&'a [u8]> {
-    let entries = pairs.range(pair_key(1, &[])..).map(|(_, entry)| &entry[..]);
-    entries.filter(|_| Encoding::of(whole) == Encoding::Plain).chain([whole]).collect()
+    Ok((value, image, Decoded { whole, ignored }))
 }
 
 fn fields_of(pairs: &Pairs) -> Vec<u8> {

@@ -1,19 +1,20 @@
 //! Restores the catalog and the values of a group from a checkpoint.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
 use quorate_replicator::{RestoreError, ShardKey};
 
 use super::catalog::{Catalog, describe};
 use super::checkpoint::TypesState;
-use super::dropped_fields::Collected;
 use super::encoding::Encoding;
 use super::guard::on_deep_stack;
-use super::outbox;
 use super::registry::{ADD_DEFAULTS, Registry, Type};
 use super::row::{self, TABLE};
+use super::schema::paths::Paths;
 use super::stored_map::Pairs;
 use super::wire::CATALOG_DEPTH_MAX;
+use super::{edits, outbox};
 use crate::checkpoint::shard_loader::damaged;
 use crate::envelope;
 use crate::shard::{Shard, ShardView};
@@ -28,7 +29,7 @@ pub(crate) struct ValueLoader<'a> {
     /// The values that are not decoded yet. The last may be incomplete.
     pending: Vec<(Arc<Shard>, &'a Type, Pairs)>,
     pending_bytes: usize,
-    dropped: Collected,
+    paths: BTreeMap<&'static str, Paths>,
 }
 
 impl<'a> ValueLoader<'a> {
@@ -38,7 +39,7 @@ impl<'a> ValueLoader<'a> {
             types: TypesState::new(),
             pending: Vec::new(),
             pending_bytes: 0,
-            dropped: Collected::default(),
+            paths: BTreeMap::new(),
         }
     }
 
@@ -74,7 +75,13 @@ impl<'a> ValueLoader<'a> {
             let index = shards.binary_search_by(|it| it.key().cmp(shard)).ok();
             let is_active = self.types.group.catalog().active.contains_key(name);
             let index = index.filter(|_| is_active).ok_or_else(|| damaged("value", shard))?;
-            let own = self.registry.get(name).map_err(RestoreError::new)?;
+            let own = self.registry.get(name).map_err(|_| {
+                RestoreError::new(format!(
+                    "this program has no type `{name:.64}`, but {shard} has a value of it; run a \
+                     program that registers it, to which `quorate_node::App` gives the commands \
+                     of `quorate`; it can go once `type remove` has removed all its values"
+                ))
+            })?;
             self.pending.push((Arc::clone(&shards[index]), own, Pairs::new()));
         }
         let (.., pairs) = self.pending.last_mut().expect("it was just added");
@@ -100,22 +107,26 @@ impl<'a> ValueLoader<'a> {
                 "this program cannot decode {value}: {problem}; {ADD_DEFAULTS}"
             ))
         };
-        let (value, image, dropped) =
+        let (value, image, decoded) =
             (own.restore)(&pairs, self.types.marked).map_err(unreadable)?;
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
         let row = state.cold.is_none().then(|| state.row(TABLE, own.name.as_bytes())).flatten();
         if !row.is_some_and(|row| row::is_valid(row.view())) || state.values.get(id.1).is_some() {
             return Err(damaged("value", &id.0));
         }
+        let deadline = row.and_then(|row| row.view().deadline());
         state.values.insert(own.name, value, image.encoding());
-        let TypesState { group, stored, corrections, .. } = &mut self.types;
-        self.dropped.add(own.name, own.version() > group.catalog().version(own.name), dropped);
+        let TypesState { group, stored, corrections, restored_deadline, .. } = &mut self.types;
+        *restored_deadline = restored_deadline.iter().copied().chain(deadline).min();
         outbox::list(group, own.name, shard.key(), ShardView { state: &state });
         group.with_usage(own.name, |usage| usage.values += 1);
         let mut stored = stored.lock().unwrap_or_else(PoisonError::into_inner);
-        corrections.extend(
-            stored.restored(&id, image, Arc::unwrap_or_clone(pairs), group).map_err(unreadable)?,
-        );
+        let (changes, image) = stored.restored(&id, image, &pairs, group).map_err(unreadable)?;
+        if !changes.is_empty() {
+            let paths = self.paths.entry(own.name).or_default();
+            decoded.compare((&pairs, image), &own.schema, paths)?;
+        }
+        corrections.extend(changes);
         Ok(())
     }
 
@@ -131,9 +142,12 @@ impl<'a> ValueLoader<'a> {
                 return Err(damaged("value", shard.key()));
             }
         }
-        if let Some(dropped) = self.dropped.finish() {
+        let group = &self.types.group;
+        let found =
+            group.edits.get_or_init(|| edits::find(self.registry, &group.catalog(), self.paths));
+        if let Some(dropped) = edits::dropped(found) {
             tracing::warn!("{}", dropped.description);
-            self.types.group.dropped.get_or_init(|| dropped);
+            group.dropped.get_or_init(|| dropped);
         }
         Ok(self.types)
     }

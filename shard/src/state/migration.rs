@@ -25,8 +25,9 @@ pub(crate) fn activate(registry: &Registry, core: &mut Core, world: &World) -> V
     let mut migrations = Vec::new();
     for (name, definition, shape) in std::mem::take(&mut core.types.defined) {
         let to = definition.version;
-        let from = core.types.group.catalog().define(name, definition, shape);
-        if from > 0 && registry.get(name).is_ok_and(|own| own.migrates(from, to)) {
+        let from = core.types.group.catalog().define(&name, definition, shape);
+        let migrating = registry.get(&name).ok().filter(|own| from > 0 && own.migrates(from, to));
+        if let Some(name) = migrating.map(|own| own.name) {
             let has_value = |shard: &Arc<Shard>| {
                 shard
                     .state

@@ -18,7 +18,7 @@ mod change;
 pub(crate) mod checkpoint;
 mod codecs;
 mod context;
-mod dropped_fields;
+pub(crate) mod edits;
 mod effect_id;
 mod effects;
 mod emitted;

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use quorate_replicator::msgpack::recording_ignored;
 
 use super::catalog::GroupTypes;
-use super::dropped_fields;
 use super::registry::Type;
+use super::schema::paths::{Encoded, Paths};
+use super::stored_map::Pairs;
 
 /// Decodes a command, and records the first field with content that it loses.
 pub(super) fn check(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), String> {
@@ -21,14 +22,15 @@ pub(super) fn check(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<()
 
 #[cold]
 fn report(own: &Type, types: &GroupTypes, command: &[u8], ignored: &BTreeSet<usize>) {
-    let is_dropped = |field: &String| {
-        let catalog = types.catalog();
+    let is_dropped = |path: &&String| {
+        let (catalog, field) = (types.catalog(), path.rsplit('.').next().unwrap_or(path));
         let active = catalog.shape(own.name).filter(|it| it.version < own.version());
         active.is_some_and(|it| it.commands.has_field(field))
     };
-    if let Some(field) = dropped_fields::find(&[command], ignored, &[]).into_iter().find(is_dropped)
-    {
-        let (field, name) = (field.escape_debug(), own.name);
+    let (mut paths, stored) = (Paths::default(), Encoded { whole: command, pairs: &Pairs::new() });
+    own.shape.commands.compare((stored, ignored), None, &mut paths);
+    if let Some(field) = paths.lost.iter().chain(&paths.lost_zeros).find(is_dropped) {
+        let name = own.name;
         let message =
             format!("this program ignores `{field}` in an older command of type `{name}`");
         tracing::warn!("{message}");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::catalog::{Definition, GroupTypes, Shape, short_hash};
 use super::codecs::{Codec, Codecs, replicable};
 use super::encoding::{Encoding, decode_request};
-use super::image::Image;
+use super::image::{Decoded, Image};
 use super::query::Queries;
 use super::replicated::Replicated;
 use super::schema::Schema;
@@ -24,7 +24,7 @@ use crate::limits::{COMMANDS_MAX, DEFAULT_BYTES_MAX, TYPE_NAME_BYTES_MAX, TYPES_
 pub(super) const ADD_DEFAULTS: &str = "if another version of the program has stored it, give new \
     fields a `#[serde(default)]`, and keep the names and types of the others";
 
-type Restore = fn(&Arc<Pairs>, Encoding) -> Result<(Box<dyn Value>, Image, Vec<String>), String>;
+type Restore = fn(&Arc<Pairs>, Encoding) -> Result<(Box<dyn Value>, Image, Decoded), String>;
 
 /// Decodes a default, or returns that of this program.
 type Create = fn(Option<&[u8]>) -> Result<Box<dyn Value>, String>;
@@ -41,6 +41,8 @@ pub(crate) struct Type {
     pub(crate) codecs: Codecs,
     pub(super) shape: Shape,
     pub(super) encoded_shape: Bytes,
+    /// The schema of a value.
+    pub(super) schema: Schema,
     /// Whether a command can have fields that the shape does not show.
     pub(super) hides_fields: bool,
     /// The default as release 0.1.2 has recorded it.
@@ -49,7 +51,7 @@ pub(crate) struct Type {
     sampled_reply_bytes: AtomicUsize,
     /// The versions that have a migration.
     migrations: Vec<u32>,
-    create: Create,
+    pub(super) create: Create,
     pub(super) restore: Restore,
     /// Decodes a command, and returns the version that has introduced it.
     pub(super) since: fn(&[u8]) -> Result<u32, String>,
@@ -64,7 +66,8 @@ impl Type {
         let commands = variants::of_type::<T::Command>().iter().map(|name| (*name).to_owned());
         let (schema, mut schemas, mut encoded_shape) =
             (Schema::of::<T::Command>(), Vec::new(), Vec::new());
-        write_body(&mut schemas, &(T::VERSION, &schema, Schema::of::<T>()));
+        let value_schema = Schema::of::<T>();
+        write_body(&mut schemas, &(T::VERSION, &schema, &value_schema));
         let [guessed_default, default] = [Encoding::Guessed, Encoding::Marked].map(|encoding| {
             let (default, _) = replicable(&T::default(), encoding)?;
             (default.len() <= DEFAULT_BYTES_MAX).then(|| Bytes::from(default))
@@ -76,6 +79,7 @@ impl Type {
             hides_fields: shape.commands.hides_fields(),
             shape,
             encoded_shape: encoded_shape.into(),
+            schema: value_schema,
             guessed_default,
             sampled_reply_bytes: AtomicUsize::new(0),
             migrations: T::MIGRATIONS.iter().map(|(version, _)| *version).collect(),
@@ -93,7 +97,7 @@ impl Type {
             },
             restore: |pairs, marked| {
                 image::restore::<T>(pairs, marked)
-                    .map(|(value, image, dropped)| (Box::new(value) as _, image, dropped))
+                    .map(|(value, image, decoded)| (Box::new(value) as _, image, decoded))
             },
             since: |command| decode_request(command).map(|it| T::since(&it)),
             answer: Box::new(move |value, name, query, is_compared| {
@@ -192,15 +196,16 @@ impl Registry {
     /// Checks that this program has everything that a group with this active definition needs.
     ///
     /// A new version may drop a command if the group `is_alone`. The definition still lists that
-    /// command afterwards, but the shape does not.
+    /// command afterwards, but the shape does not. The whole type may be missing: only its values
+    /// and its commands need it.
     pub(super) fn check(
         &self,
         name: &str,
         active: &Definition,
         shape: Option<&Shape>,
         is_alone: bool,
-    ) -> Result<&Type, String> {
-        let own = self.get(name)?;
+    ) -> Result<(), String> {
+        let Ok(own) = self.get(name) else { return Ok(()) };
         let Definition { version, commands } = &own.definition;
         // A later version may drop a field on purpose.
         let same_version = shape.filter(|shape| shape.version == *version);
@@ -216,7 +221,7 @@ impl Registry {
             (None, Some(field)) => format!("`{field:.64}` in the commands"),
             (None, None) => {
                 let default = (own.create)(shape.and_then(|shape| shape.default.as_deref()));
-                return default.map(|_| own).map_err(|problem| {
+                return default.map(drop).map_err(|problem| {
                     format!(
                         "this program cannot decode the first value of `{name}`: \
                      {problem:.200}; {ADD_DEFAULTS}"
@@ -229,10 +234,11 @@ impl Registry {
             (true, true) => "keep `Command` an ordinary enum",
             (true, false) => "keep it, because other members of a cluster may still send it",
             (false, true) => {
-                "keep it, or its name as `#[serde(alias = \"…\")]`; to drop it, raise `VERSION`"
+                "run the program that has it; a new one must keep it, or its name as \
+                 `#[serde(alias = \"…\")]`; to drop it, raise `VERSION`"
             }
             (false, false) => {
-                "run a program that has it, or that has its name as `#[serde(alias = \"…\")]`"
+                "run a program that has it, or that has its name as `#[serde(rename = \"…\")]`"
             }
         };
         Err(format!("the group uses {lacks} of type `{name}`, which this program lacks; {advice}"))

@@ -2,6 +2,7 @@
 
 mod discovery;
 mod node;
+pub(super) mod paths;
 mod probe;
 
 use std::collections::BTreeSet;
@@ -33,6 +34,17 @@ impl Schema {
 
     fn node(&self, id: Id) -> &Node {
         self.0.get(id as usize).unwrap_or(&Node::Hidden)
+    }
+
+    /// Returns the node within all options and newtypes.
+    fn unwrapped(&self, id: Id) -> &Node {
+        let inner = |node: &&Node| match node {
+            Node::Optional(id) | Node::Newtype(id) => Some(self.node(*id)),
+            _ => None,
+        };
+        // The number is bounded, because wrapper types can form a cycle.
+        let nodes = std::iter::successors(Some(self.node(id)), inner).take(self.0.len() + 1);
+        nodes.last().unwrap_or(&Node::Hidden)
     }
 
     /// Returns whether a value can have fields that the schema does not show.
@@ -139,6 +151,15 @@ impl Schema {
 
     /// Returns a field or variant of `other` that this schema is known to lack.
     pub(super) fn lacks<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
+        self.find_lacking(other, false)
+    }
+
+    /// Returns a field of `other` that this schema lacks in a struct to which it adds another.
+    pub(super) fn renames<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
+        self.find_lacking(other, true)
+    }
+
+    fn find_lacking<'a>(&'a self, other: &'a Self, only_renamed: bool) -> Option<&'a str> {
         let (mut seen, mut pending) = (BTreeSet::new(), vec![(0, 0)]);
         while let Some(ids @ (own, theirs)) = pending.pop() {
             match (self.node(own), other.node(theirs)) {
@@ -152,14 +173,19 @@ impl Schema {
                 (Node::Tuple(own), Node::Tuple(theirs)) => {
                     pending.extend(own.iter().copied().zip(theirs.clone()))
                 }
-                (Node::Struct(own), Node::Struct(theirs))
-                | (Node::Enum(own), Node::Enum(theirs)) => {
+                (node @ Node::Struct(own), Node::Struct(theirs))
+                | (node @ Node::Enum(own), Node::Enum(theirs)) => {
+                    let adds_field = matches!(node, Node::Struct(_))
+                        && own.keys().any(|name| !theirs.contains_key(name));
                     for (name, theirs) in theirs {
-                        let Some(own) = own.get(name) else { return Some(name) };
-                        pending.push((*own, *theirs));
+                        match own.get(name) {
+                            Some(own) => pending.push((*own, *theirs)),
+                            None if adds_field || !only_renamed => return Some(name),
+                            None => {}
+                        }
                     }
                 }
-                (Node::Tagged(_, own), Node::Tagged(_, theirs)) => {
+                (Node::Tagged(_, own), Node::Tagged(_, theirs)) if !only_renamed => {
                     for (name, theirs) in theirs {
                         let lacking =
                             own.get(name).map_or(Some(name), |own| theirs.difference(own).next());

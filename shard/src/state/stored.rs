@@ -78,20 +78,21 @@ impl Stored {
     }
 
     /// Adds a value that was restored from `found`. Returns corrections for the pairs that this
-    /// program encodes differently. Later checkpoints store only changes, so without the
-    /// corrections they could differ between nodes that run the same program.
+    /// program encodes differently, and the image. Later checkpoints store only changes, so without
+    /// the corrections they could differ between nodes that run the same program.
     pub(super) fn restored(
         &mut self,
         id: &ValueId,
         image: Image,
-        mut found: Pairs,
+        found: &Pairs,
         group: &GroupTypes,
-    ) -> Result<Vec<Pair>, String> {
+    ) -> Result<(Vec<Pair>, &Image), String> {
+        let mut found = BTreeMap::from_iter(found.iter().map(|(key, value)| (&key[..], value)));
         let (mut corrections, mut change) = (Vec::new(), Change::default());
         Image::compare([None, Some(&image)], None, &mut |_, pair| {
             change.add([None, pair.as_ref()]);
             let Some(Encoded { key, value, .. }) = pair else { return };
-            if found.remove(&key).as_ref() != Some(&value) {
+            if found.remove(&key[..]) != Some(&value) {
                 corrections.push((key, value));
             }
         })?;
@@ -104,7 +105,8 @@ impl Stored {
         self.record(id, Some(image), change, group);
         let key = |key: &[u8]| layout::value_key(&id.0, id.1, key);
         let put = corrections.into_iter().map(|(it, value)| Pair::put(key(&it), value));
-        Ok(put.chain(found.keys().map(|it| Pair::remove(key(it)))).collect())
+        let pairs = put.chain(found.keys().map(|it| Pair::remove(key(it))));
+        Ok((pairs.collect(), &self.values[id].image))
     }
 
     fn record(&mut self, id: &ValueId, new: Option<Image>, change: Change, group: &GroupTypes) {

@@ -14,6 +14,7 @@ impl DataDir {
     /// `kept-GROUP-INDEX`, unless that is complete. No checkpoint may be written meanwhile.
     ///
     /// It returns the copy: a data directory without a log, from which a recovery can continue.
+    #[deprecated(note = "use `copy_to`")]
     pub fn checkpoint_keeper(
         &self,
     ) -> impl Fn(Group, Index) -> io::Result<Arc<dyn Disk>> + Send + use<> {

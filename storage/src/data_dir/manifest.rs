@@ -59,20 +59,30 @@ impl Identity {
     /// Returns the identity to record when a node with the identity `self` opens a directory that
     /// has recorded `stored`.
     ///
-    /// A new replicated type is left out, so that the operator can roll back to the previous
-    /// program until the type is active. From then on, the log and the checkpoint refuse a program
-    /// without it.
+    /// It has the same replicated types, because older releases demand each of them.
     pub(super) fn following(&self, stored: &Self) -> Self {
-        let words = self.machine.split('+');
-        let kept = words.filter(|word| !word.starts_with("type:") || stored.reads_state_of(word));
-        Self { machine: kept.collect::<Vec<_>>().join("+"), ..self.clone() }
+        let own = self.components().filter(|word| !is_type(word) || stored.has(word));
+        let missing = stored.components().filter(|word| is_type(word) && !self.has(word));
+        Self { machine: own.chain(missing).collect::<Vec<_>>().join("+"), ..self.clone() }
     }
 
-    /// Returns whether the state machine has every component of the one named `machine`.
+    /// Returns whether the state machine has every component of the one named `machine`, except for
+    /// its replicated types. Only the values and the commands of a type need it.
     pub fn reads_state_of(&self, machine: &str) -> bool {
-        let has = |word| self.machine.split('+').any(|known| known == word);
-        machine.is_empty() || machine.split('+').all(has)
+        machine.is_empty() || machine.split('+').all(|word| is_type(word) || self.has(word))
     }
+
+    fn components(&self) -> impl Iterator<Item = &str> {
+        self.machine.split('+')
+    }
+
+    fn has(&self, component: &str) -> bool {
+        self.components().any(|own| own == component)
+    }
+}
+
+fn is_type(component: &str) -> bool {
+    component.starts_with("type:")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

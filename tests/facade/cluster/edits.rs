@@ -1,5 +1,6 @@
 //! A developer edits a type, and starts the program on its old data.
 
+mod generated;
 mod members;
 mod single;
 
@@ -46,16 +47,24 @@ enum One {
 /// Each command adds a user. The reply is whether that is user number `MARKED`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(bound = "")]
-struct Users<U: Part = Mail, C: Part = Both, const V: u32 = 1, const MARKED: usize = 0> {
+struct Users<
+    U: Part = Mail,
+    C: Part = Both,
+    const V: u32 = 1,
+    const MARKED: usize = 0,
+    O: Part = Mail,
+> {
     all: Map<usize, U>,
     /// Another field of the same name, which stays.
-    owner: Mail,
+    owner: O,
     commands: std::marker::PhantomData<C>,
 }
 
 type Edited<const MARKED: usize> = Users<Mail, Both, 1, MARKED>;
 
-impl<U: Part, C: Part, const V: u32, const MARKED: usize> Replicated for Users<U, C, V, MARKED> {
+impl<U: Part, C: Part, const V: u32, const MARKED: usize, O: Part> Replicated
+    for Users<U, C, V, MARKED, O>
+{
     const NAME: &str = "users";
     const VERSION: u32 = V;
     type Command = C;
@@ -84,5 +93,5 @@ fn problem(node: &Node, kind: &str) -> Option<String> {
 }
 
 fn drops_fields(node: &Node) -> bool {
-    problem(node, "fields_dropped").is_some_and(|it| it.contains("`mail`"))
+    problem(node, "fields_dropped").is_some_and(|it| it.contains("mail`"))
 }

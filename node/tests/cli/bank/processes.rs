@@ -97,7 +97,7 @@ fn stock_binary_manages_the_types_of_a_cluster_but_cannot_open_its_data() {
     refused(&stock("type activate bnak"), 2, &["bnak", "bank"]);
     assert_eq!(stock("backup saved").code, 0);
     cluster.close(nodes);
-    refused(&stock("verify --config cluster/n1/node.toml"), 3, &["type:bank"]);
+    refused(&stock("verify --config cluster/n1/node.toml"), 3, &["no type `bank`", "App"]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use quorate::state::Replicated;
 use quorate::testing::Cluster;
 use tokio::time::sleep;
 
-use super::{Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields};
+use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields};
 use crate::cluster::{MINUTE, add, start};
 
 const FIRST: NodeId = NodeId::new(1);
@@ -64,7 +64,7 @@ async fn member_must_keep_a_command() {
 
 #[tokio::test(start_paused = true)]
 async fn member_names_a_dropped_field_of_its_checkpoint_or_of_a_snapshot() {
-    let mut cluster = before_edit::<Users<Renamed>>("raft", 3).await;
+    let mut cluster = before_edit::<Users<Renamed, Both, 2>>("raft", 3).await;
     sleep(MINUTE).await;
     restart(&mut cluster, FIRST).await;
     cluster.node(FIRST).replicator().transfer(crate::cluster::GROUP, FIRST, MINUTE).await.unwrap();

@@ -4,14 +4,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate::builtin::{self, SwitchOptions};
-use quorate::state::Replicated;
+use quorate::kv::PutOptions;
+use quorate::state::{Context, Migration, Replicated};
 use quorate::testing::TokioClock;
-use quorate::{Config, Node, NodeBuilder, StateMachine, Timeline};
+use quorate::{CloseError, Config, LogTime, Node, NodeBuilder, ShardKey, StateMachine, Timeline};
 use serde::{Deserialize, Serialize};
 
 use super::{
     Both, Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields, problem, shard,
 };
+use crate::cluster::MINUTE;
 
 const DRIVERS: [&str; 3] = ["local", "raft", "quorum"];
 
@@ -20,14 +22,20 @@ struct Data(Config, tempfile::TempDir);
 impl Data {
     /// Returns the data of three commands. Only a node that `closes` makes a checkpoint.
     async fn new(driver: &str, closes: bool) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut config = Config::in_dir(folder.path().join("data"));
-        (config.driver.kind, config.log.segment_bytes) = (driver.into(), 8 << 20);
-        let data = Self(config, folder);
+        let data = Self::empty(driver);
         let node = data.open::<Users>().await;
         add_users(&node, 3).await;
         if closes { node.close().await } else { node.replicator().close().await }.unwrap();
         data
+    }
+
+    fn empty(driver: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = Config::in_dir(folder.path().join("data"));
+        (config.driver.kind, config.log.segment_bytes) = (driver.into(), 8 << 20);
+        // With this interval, only `Node::close` makes a last checkpoint.
+        config.checkpoint.interval = 60 * MINUTE;
+        Self(config, folder)
     }
 
     /// Lets the next start take this executable for a new build.
@@ -96,9 +104,24 @@ async fn consent_accepts_the_reported_difference_once_and_no_other() {
             assert_eq!(addresses::<1>(&node).await, 3, "{driver}");
             assert_ne!(node.status().groups[0].timeline, Timeline::FIRST);
             node.close().await.unwrap();
-            assert_eq!(named(data.1.path(), "data.before").len(), 1);
+            assert_eq!(named(data.1.path(), "data").len(), 1);
+            assert_eq!(named(&data.0.node.data_dir, "data.before").len(), 1);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn consent_in_a_file_works_once_and_uses_the_copy_of_the_deployment() {
+    let data = Data::new("raft", false).await;
+    data.rebuild();
+    let (refusal, directory) = (data.refusal::<Edited<1>>().await, &data.0.node.data_dir);
+    // PowerShell writes this.
+    let text = format!("\u{feff}\"{}\"\r\n", refusal.split('"').nth(1).unwrap());
+    let bytes = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    std::fs::write(directory.join("CONSENT"), bytes).unwrap();
+    assert_eq!(addresses::<1>(&data.open::<Edited<1>>().await).await, 3);
+    let counts = ["kept-", "data.before", "CONSENT"].map(|it| named(directory, it).len());
+    assert_eq!(counts, [1, 0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -135,7 +158,10 @@ async fn renamed_field_needs_an_alias() {
 
     let data = Data::new("local", true).await;
     let refusal = data.refusal::<Users<Renamed>>().await;
-    assert!(refusal.contains("`mail` of type `users`") && refusal.contains("alias"), "{refusal}");
+    assert!(
+        refusal.contains("`all.*.mail` of type `users`") && refusal.contains("alias"),
+        "{refusal}"
+    );
     for innocent in [
         data.builder::<Users>(),
         data.builder::<Users<Derived>>(),
@@ -146,7 +172,7 @@ async fn renamed_field_needs_an_alias() {
         node.close().await.unwrap();
     }
     // A rollback would lose the field under its new name.
-    assert!(data.refusal::<Users>().await.contains("`email`"));
+    assert!(data.refusal::<Users>().await.contains("`all.*.email`"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -164,12 +190,7 @@ async fn dropped_field_of_a_new_version_or_of_released_data_stays_in_a_copy() {
             assert_eq!(drops_fields(&node), is_first);
             node.close().await.unwrap();
         }
-        [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-g0-").try_into().unwrap();
-        assert!(builtin::data_dir_info(&data.0.node.data_dir).unwrap().unwrap().is_damaged);
-        let mut options = SwitchOptions::default();
-        (options.from_this_replica, options.allow_same_driver) = (true, true);
-        builtin::switch_with(&data.0, "local", &options, &machine::<Users>).unwrap();
-        data.0.driver.kind = "local".into();
+        [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-").try_into().unwrap();
         assert_eq!(addresses::<0>(&data.open::<Users>().await).await, 3);
     }
 }
@@ -197,32 +218,212 @@ async fn replay_by_another_build_is_reported_and_leaves_a_copy_with_the_old_resu
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_rebuild_of_a_checkpoint_from_the_log_of_another_build_leaves_a_current_copy() {
+async fn rebuild_of_a_checkpoint_from_the_log_of_another_build_leaves_a_copy() {
     let data = Data::new("local", true).await;
     data.rebuild();
     assert!(!data.reapplies::<Users>().await);
-    for users in [3, 4] {
-        std::fs::write(data.0.node.data_dir.join("checkpoint/g0.redb"), [7; 8192]).unwrap();
-        let (node, mut config) = (data.open::<Users>().await, data.0.clone());
-        let message = problem(&node, "commands_reapplied").unwrap();
-        config.node.data_dir = message.split_once(" is in ").unwrap().1.into();
-        add_users(&node, 1).await;
+    std::fs::write(data.0.node.data_dir.join("checkpoint/g0.redb"), [7; 8192]).unwrap();
+    let (node, mut config) = (data.open::<Users>().await, data.0.clone());
+    let message = problem(&node, "commands_reapplied").unwrap();
+    config.node.data_dir = message.split_once(" is in ").unwrap().1.into();
+    let copy = Data(config, tempfile::tempdir().unwrap());
+    assert_eq!(addresses::<0>(&copy.open::<Users>().await).await, 3);
+}
+
+/// Counts its deadlines and migrations.
+#[derive(Default, Serialize, Deserialize)]
+struct Timer<const VERSION: u32>(Option<LogTime>, u32);
+
+impl<const V: u32> Replicated for Timer<V> {
+    const NAME: &str = "timer";
+    const VERSION: u32 = V;
+    const MIGRATIONS: &[Migration<Self>] = if V > 1 { &[(2, Self::on_deadline)] } else { &[] };
+    type Command = bool;
+    type Reply = ();
+
+    fn apply(&mut self, is_set: bool, context: &Context) {
+        self.0 = is_set.then(|| context.log_time() + MINUTE / 6);
+    }
+
+    fn next_deadline(&self) -> Option<LogTime> {
+        self.0
+    }
+
+    fn on_deadline(&mut self, _: &Context) {
+        *self = Self(None, self.1 + 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deadline_or_migration_of_another_build_is_reported_but_its_other_frames_are_not() {
+    for (has_deadline, migrates) in [(true, false), (false, true), (false, false)] {
+        let data = Data::empty("local");
+        let node = data.open::<Timer<1>>().await;
+        node.state::<Timer<1>>(&shard()).propose(has_deadline).await.unwrap();
         node.close().await.unwrap();
-        let copy = Data(config, tempfile::tempdir().unwrap()).open::<Users>().await;
-        assert_eq!(addresses::<0>(&copy).await, users);
-        copy.close().await.unwrap();
+        let node =
+            if migrates { data.open::<Timer<2>>().await } else { data.open::<Timer<1>>().await };
+        tokio::time::sleep(MINUTE / 3).await;
+        node.kv().put(&shard(), b"key", b"", PutOptions::default()).await.unwrap();
+        node.replicator().close().await.unwrap();
+        data.rebuild();
+        assert_eq!(data.reapplies::<Timer<2>>().await, has_deadline || migrates);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn type_can_go_once_it_has_no_values() {
+    for closes in [true, false] {
+        let data = Data::empty("raft");
+        let node = data.builder::<Users>().register::<Timer<1>>().open().await.unwrap();
+        add_users(&node, 3).await;
+        if closes { node.close().await } else { node.replicator().close().await }.unwrap();
+        let refusal = data.refusal::<Timer<1>>().await;
+        assert!(refusal.contains("no type `users`"), "{refusal}");
+
+        let node = data.open::<Users>().await;
+        assert_eq!(addresses::<0>(&node).await, 3);
+        node.state::<Users>(&shard()).remove().await.unwrap();
+        node.close().await.unwrap();
+        let without_types = NodeBuilder::new(data.0.clone()).clock(Arc::new(TokioClock::new()));
+        without_types.open().await.unwrap().close().await.unwrap();
+        add_users(&data.open::<Users>().await, 1).await;
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Slot<F> {
+    #[serde(default)]
+    number: F,
+}
+
+impl<F: super::Part> Replicated for Slot<F> {
+    const NAME: &str = "slot";
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): (), _: &Context) {
+        self.number = serde_json::from_str("0").unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_drops_a_zero_only_if_that_is_the_default() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Earlier {}
+
+    impl Replicated for Earlier {
+        const NAME: &str = "slot";
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): (), _: &Context) {}
+    }
+
+    async fn starts<F: super::Part>() -> bool {
+        let data = Data::empty("local");
+        let node = data.open::<Slot<F>>().await;
+        node.state::<Slot<F>>(&shard()).propose(()).await.unwrap();
+        node.close().await.unwrap();
+        let Ok(node) = data.builder::<Earlier>().open().await else { return false };
+        node.status().problems.is_empty() && named(&data.0.node.data_dir, "kept-").len() == 1
+    }
+    assert!(starts::<u64>().await && !starts::<Option<u64>>().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deployment_never_takes_the_copy_of_another_for_its_own() {
+    let [data, other] = [Data::new("local", false).await, Data::new("local", false).await];
+    other.rebuild();
+    assert!(other.reapplies::<Users>().await);
+    let [copy] = named(&other.0.node.data_dir, "kept-").try_into().unwrap();
+    std::fs::rename(&copy, data.0.node.data_dir.join(copy.file_name().unwrap())).unwrap();
+    data.rebuild();
+    assert!(data.reapplies::<Users>().await);
+    assert_eq!(named(&data.0.node.data_dir, copy.file_name().unwrap().to_str().unwrap()).len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_command_meets_an_edited_default() {
+    let data = Data::new("raft", true).await;
+    let node = data.open::<Users<Mail, Both, 1, 0, NoMail>>().await;
+    let users =
+        node.state::<Users<Mail, Both, 1, 0, NoMail>>(&ShardKey::new("acme", "new").unwrap());
+    users.propose(Both::Add).await.unwrap();
+    assert_eq!(users.read(|it| it.owner.mail.clone()).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_waits_for_the_node_that_was_dropped() {
+    for driver in DRIVERS {
+        let data = Data::empty(driver);
+        for users in 1..=3 {
+            let node = data.open::<Users>().await;
+            add_users(&node, 1).await;
+            assert_eq!(addresses::<0>(&node).await, users);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_reports_a_checkpoint_that_has_failed() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Unstorable {
+        #[serde(rename(serialize = "other"))]
+        mail: String,
+    }
+
+    let data = Data::empty("local");
+    let node = data.open::<Users<Unstorable>>().await;
+    node.state::<Users<Unstorable>>(&shard()).propose(Both::Add).await.unwrap();
+    let error = node.close().await.unwrap_err();
+    assert!(matches!(error, CloseError::NoCheckpoint { .. }), "{error}");
+    node.close().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn switch_and_recovery_lose_a_field_only_with_a_consent() {
+    for recovers in [false, true] {
+        let (mut data, mut options) = (Data::new("raft", true).await, SwitchOptions::default());
+        (options.from_this_replica, options.allow_same_driver) = (recovers, true);
+        let switch = |data: &Data| {
+            builtin::switch_with(&data.0, "raft", &options, &machine::<Users<Renamed>>)
+        };
+        let refusal = switch(&data).unwrap_err().to_string();
+        assert!(refusal.contains("`all.*.mail`"), "{refusal}");
+        data.0.node.consent = refusal.split('"').nth(1).unwrap().into();
+        switch(&data).unwrap();
+        data.0.node.consent.clear();
+        assert!(data.refusal::<Users>().await.contains("without the field `all.*.mail`"));
+        data.open::<Users<Renamed>>().await.close().await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_version_reports_a_field_with_content_that_it_ignores_in_a_command() {
     for mail in [None, Mail::default().mail] {
-        let (data, has_content) = (Data::new("local", true).await, mail.is_some());
-        std::fs::remove_dir_all(&data.0.node.data_dir).unwrap();
+        let (data, has_content) = (Data::empty("local"), mail.is_some());
         let node = data.open::<Users<Mail, Mail>>().await;
         node.state::<Users<Mail, Mail>>(&shard()).propose(Mail { mail }).await.unwrap();
         node.replicator().close().await.unwrap();
         assert_eq!(drops_fields(&data.open::<Users<Mail, Renamed, 2>>().await), has_content);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renamed_field_of_a_command_is_refused_only_if_an_old_command_is_replayed() {
+    for (closes, has_checkpoint) in [(true, true), (false, true), (false, false)] {
+        let data = Data::empty("local");
+        let node = data.open::<Users<Mail, Mail>>().await;
+        if has_checkpoint {
+            node.checkpoint(MINUTE).await.unwrap();
+        }
+        node.state::<Users<Mail, Mail>>(&shard()).propose(Mail::default()).await.unwrap();
+        if closes { node.close().await } else { node.replicator().close().await }.unwrap();
+        data.rebuild();
+        let refusal = data.builder::<Users<Mail, Renamed, 2>>().open().await.err();
+        let refusal = refusal.map(|it| it.to_string()).filter(|it| it.contains("ignore `mail`"));
+        assert_eq!(refusal.is_none(), closes);
     }
 }
 

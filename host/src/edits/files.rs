@@ -1,0 +1,43 @@
+//! Names, reads and removes the files about edits in a data directory.
+
+use std::io;
+
+use quorate_replicator::{GroupId, OpenError};
+use quorate_storage::{Disk, Inventory};
+
+use super::{builds, drops};
+
+/// The operator writes the ids of accepted edits into this file. A start that needs none of them
+/// removes it, so that it cannot accept a later loss.
+pub(super) const CONSENT: &str = "CONSENT";
+
+/// This empty file shows that a start has found no lost path.
+pub(super) const CHECKED: &str = "FIELDS_CHECKED";
+
+/// Returns whether a file of the data directory is one that guards edits.
+pub(super) fn is_record(name: &str) -> bool {
+    [CHECKED, builds::FILE].contains(&name) || name.ends_with(drops::SUFFIX)
+}
+
+pub(super) fn drops_file(group: GroupId) -> String {
+    format!("{group}{}", drops::SUFFIX)
+}
+
+/// Drops all but ASCII, so that a file in UTF-16 or with a byte order mark has the same text.
+pub(super) fn read(files: &Inventory, name: &str) -> io::Result<Option<String>> {
+    let ascii =
+        |bytes: Vec<u8>| bytes.into_iter().filter(|it| (1..128).contains(it)).map(char::from);
+    Ok(files.read(name)?.map(|bytes| ascii(bytes).collect()))
+}
+
+pub(super) fn remove(root: &dyn Disk, name: &str) -> io::Result<()> {
+    match root.remove(name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| root.sync_dir("")),
+    }
+}
+
+pub(super) fn unusable(name: &str, problem: &dyn std::fmt::Display) -> OpenError {
+    let problem = format!("cannot use the file {name}: {problem}");
+    OpenError::Directory { directory: "of this node".into(), problem }
+}
