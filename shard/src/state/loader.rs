@@ -121,10 +121,10 @@ impl<'a> ValueLoader<'a> {
         outbox::list(group, own.name, shard.key(), ShardView { state: &state });
         group.with_usage(own.name, |usage| usage.values += 1);
         let mut stored = stored.lock().unwrap_or_else(PoisonError::into_inner);
-        let (changes, image) = stored.restored(&id, image, &pairs, group).map_err(unreadable)?;
+        let changes = stored.restored(&id, image, &pairs, group).map_err(unreadable)?;
         if !changes.is_empty() {
             let paths = self.paths.entry(own.name).or_default();
-            decoded.compare((&pairs, image), &own.schema, paths)?;
+            decoded.compare((&pairs, stored.image(&id)), &own.schema, paths)?;
         }
         corrections.extend(changes);
         Ok(())

@@ -78,24 +78,30 @@ impl Stored {
     }
 
     /// Adds a value that was restored from `found`. Returns corrections for the pairs that this
-    /// program encodes differently, and the image. Later checkpoints store only changes, so without
-    /// the corrections they could differ between nodes that run the same program.
+    /// program encodes differently. Later checkpoints store only changes, so without the
+    /// corrections they could differ between nodes that run the same program.
     pub(super) fn restored(
         &mut self,
         id: &ValueId,
         image: Image,
         found: &Pairs,
         group: &GroupTypes,
-    ) -> Result<(Vec<Pair>, &Image), String> {
-        let mut found = BTreeMap::from_iter(found.iter().map(|(key, value)| (&key[..], value)));
-        let (mut corrections, mut change) = (Vec::new(), Change::default());
+    ) -> Result<Vec<Pair>, String> {
+        let (mut corrections, mut change, mut shared) = (Vec::new(), Change::default(), 0);
         Image::compare([None, Some(&image)], None, &mut |_, pair| {
             change.add([None, pair.as_ref()]);
             let Some(Encoded { key, value, .. }) = pair else { return };
-            if found.remove(&key[..]) != Some(&value) {
+            let stored = found.get(&key);
+            shared += usize::from(stored.is_some());
+            if stored != Some(&value) {
                 corrections.push((key, value));
             }
         })?;
+        let mut gone = Vec::new();
+        if shared < found.len() {
+            let written = image.pairs()?;
+            gone.extend(found.keys().filter(|key| !written.contains_key(*key)));
+        }
         if !corrections.is_empty() {
             match image.read_back(corrections.iter().cloned().collect()) {
                 Ok(unstable) => note(id, unstable, group),
@@ -105,8 +111,12 @@ impl Stored {
         self.record(id, Some(image), change, group);
         let key = |key: &[u8]| layout::value_key(&id.0, id.1, key);
         let put = corrections.into_iter().map(|(it, value)| Pair::put(key(&it), value));
-        let pairs = put.chain(found.keys().map(|it| Pair::remove(key(it))));
-        Ok((pairs.collect(), &self.values[id].image))
+        Ok(put.chain(gone.into_iter().map(|it| Pair::remove(key(it)))).collect())
+    }
+
+    /// Returns the image of a value that was restored.
+    pub(super) fn image(&self, id: &ValueId) -> &Image {
+        &self.values[id].image
     }
 
     fn record(&mut self, id: &ValueId, new: Option<Image>, change: Change, group: &GroupTypes) {
