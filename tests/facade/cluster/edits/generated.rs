@@ -38,7 +38,7 @@ struct Story {
     /// The content of each field, and the program that has written it.
     model: BTreeMap<Field, (u64, Program)>,
     writes: u64,
-    /// What has happened, for a failure.
+    /// The steps so far, which a failing test prints.
     steps: Vec<String>,
 }
 
