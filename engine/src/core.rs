@@ -263,7 +263,7 @@ impl<C: Responders> HostCore<C> {
         if let Some(below) = self.checkpoints.schedule.advance_reclaim()
             && below > self.log.first()
         {
-            self.engine.trim_log(below);
+            self.engine.trim_log(below, self.log.is_reset());
         }
         let Self { batcher, engine, pool, state, clock, .. } = self;
         if !state.is_lent() {

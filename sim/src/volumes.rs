@@ -29,7 +29,7 @@ const SEGMENT_BYTES: u64 = 32 << 10;
 const BASE_BYTES: u64 = 25 * SEGMENT_BYTES / 2;
 
 /// The pages of a small checkpoint do not scale down.
-const GROUP_BYTES: u64 = 192 << 10;
+const GROUP_BYTES: u64 = 220 << 10;
 
 /// The file of another program on the volume.
 const OTHER_FILE: &str = "other";

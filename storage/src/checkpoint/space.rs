@@ -1,7 +1,7 @@
 //! The disk space that a checkpoint takes, and the estimate of what the next one needs.
 
 /// What a commit writes besides the pairs: the metadata, and redb's lists of pages.
-const COMMIT_BYTES: u64 = 48 << 10;
+const COMMIT_BYTES: u64 = 60 << 10;
 
 /// The size of a checkpoint file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

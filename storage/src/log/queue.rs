@@ -6,7 +6,7 @@
 //!                  +------note-------+  pending bytes and remaining space
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use super::format::record_bytes;
 use super::{Log, LogError, has_trim, room_for};
@@ -181,20 +181,21 @@ impl LogFeed {
         Ok(self.batches.is_empty())
     }
 
-    /// Returns the waiting trim of each group. A trim may overtake any record except a reset: after
-    /// a crash, the group would have neither its entries nor the snapshot that replaces them.
+    /// Returns the waiting trim of each group. A trim may overtake any record, except a reset whose
+    /// index it passes: after a crash, the group would have neither its entries nor the snapshot
+    /// that replaces them.
     fn trims(&self, log: &Log) -> BTreeMap<Group, Index> {
         let pending = log.pending.iter().map(|pending| (pending.group, pending.rest()));
         let taken = self.batches.iter().map(|(group, writes)| (*group, &writes[..]));
-        let (mut trims, mut resets) = (BTreeMap::new(), BTreeSet::new());
+        let (mut trims, mut resets) = (BTreeMap::new(), BTreeMap::new());
         for (group, writes) in pending.chain(taken) {
             for (_, _, record) in writes {
                 match *record {
-                    Record::Trim { below } if !resets.contains(&group) => {
+                    Record::Trim { below } if resets.get(&group).is_none_or(|at| below <= *at) => {
                         trims.insert(group, below);
                     }
-                    Record::Reset { .. } => {
-                        resets.insert(group);
+                    Record::Reset { index } => {
+                        resets.entry(group).or_insert(index);
                     }
                     _ => {}
                 }
@@ -416,16 +417,16 @@ mod tests {
     }
 
     #[test]
-    fn trim_does_not_overtake_a_reset() {
-        // After a crash, the group would have neither its entries nor the snapshot.
-        let group = Group::new(1);
-        let mut full = Full::new(group);
-        let reset = Record::Reset { index: 20 };
-        let large = put(9, full.log.room(0) as usize - 1000);
-        let records = [large, reset, Record::Trim { below: 21 }];
-        let writes = (9..).zip(records).map(|(seq, record)| (seq, true, record)).collect();
-        full.queue.submit(group, writes).unwrap();
-        assert_eq!(full.step(), (false, vec![]));
-        assert_eq!(full.log.reader().first(group), 1);
+    fn trim_overtakes_a_reset_only_if_it_needs_no_snapshot() {
+        for (below, first) in [(21, 1), (9, 9)] {
+            let group = Group::new(1);
+            let mut full = Full::new(group);
+            let large = put(9, full.log.room(0) as usize - 1000);
+            let records = [large, Record::Reset { index: 20 }, Record::Trim { below }];
+            let writes = (9..).zip(records).map(|(seq, record)| (seq, true, record)).collect();
+            full.queue.submit(group, writes).unwrap();
+            assert_eq!(full.step(), (false, vec![]));
+            assert_eq!(full.log.reader().first(group), first);
+        }
     }
 }
