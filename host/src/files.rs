@@ -195,6 +195,7 @@ impl Files {
         log: Log,
         scrub: Option<Scrubbing>,
         durability: Durability,
+        config: &HostConfig,
         shared: &Arc<Shared>,
     ) -> std::io::Result<Self> {
         shared.status_cache().metrics.recovered_from_crash = log.was_interrupted();
@@ -203,7 +204,7 @@ impl Files {
         }
         if shared.inbox.is_lockstep() {
             return Ok(Self {
-                log: LogSide::Stepped(Box::new(SteppedLog::new(log))),
+                log: LogSide::Stepped(Box::new(SteppedLog::new(log, config.disk.clone()))),
                 scrub,
                 directory,
             });

@@ -4,15 +4,16 @@
 //! seed. All its work then happens on the runtime's thread, in an order that only the seed decides:
 //! rounds, jobs, flushes, checkpoints, log reads, snapshots, and the shutdown.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{Durability, Env};
-use quorate_storage::{Group, Health, Log, LogError, LogFeed, LogQueue, Record, Seq};
+use quorate_storage::{Disk, Group, Health, Log, LogError, LogFeed, LogQueue, Record, Seq};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::HostConfig;
 
-/// How long a flush takes. A crash in this time loses the writes.
+/// How long a flush takes, unless the disk says otherwise. A crash in this time loses the writes.
 const FLUSH_TIME: Duration = Duration::from_millis(1);
 
 /// How long writes that do not fit wait for their next attempt.
@@ -33,7 +34,9 @@ pub(crate) fn seed(config: &HostConfig, env: &Env, runtime: &Handle) -> Option<u
 #[derive(Debug)]
 pub(crate) struct SteppedLog {
     pub(crate) log: Log,
-    flush_at: Option<Duration>,
+    disk: Option<Arc<dyn Disk>>,
+    /// When the running flush has begun, and how long it takes by default.
+    flush: Option<(Duration, Duration)>,
     /// On a full disk, writes take the way that they take in a thread, where trims go first.
     queue: LogQueue,
     feed: LogFeed,
@@ -42,9 +45,9 @@ pub(crate) struct SteppedLog {
 }
 
 impl SteppedLog {
-    pub(crate) fn new(log: Log) -> Self {
+    pub(crate) fn new(log: Log, disk: Option<Arc<dyn Disk>>) -> Self {
         let (queue, feed) = (LogQueue::new(&log), LogFeed::default());
-        Self { log, flush_at: None, queue, feed, is_blocked: false }
+        Self { log, disk, flush: None, queue, feed, is_blocked: false }
     }
 
     pub(crate) fn submit(
@@ -66,24 +69,36 @@ impl SteppedLog {
         Ok(())
     }
 
+    fn disk_flush_time(&self) -> Option<Duration> {
+        self.disk.as_ref()?.simulated_flush_time()
+    }
+
+    fn flush_ends_at(&self) -> Option<Duration> {
+        self.flush.map(|(began, time)| began + time.max(self.disk_flush_time().unwrap_or(time)))
+    }
+
     /// Starts a flush if the log needs one, and returns when it ends.
     pub(crate) fn schedule(&mut self, now: Duration) -> Option<Duration> {
-        if self.log.wants_commit() || self.is_blocked {
-            let time = if self.is_blocked { FULL_RETRY } else { FLUSH_TIME };
-            self.flush_at.get_or_insert(now + time);
+        if self.flush.is_none() && (self.log.wants_commit() || self.is_blocked) {
+            self.flush = Some((now, if self.is_blocked { FULL_RETRY } else { FLUSH_TIME }));
+            if self.disk_flush_time().is_some() {
+                // Later writes wait for the next flush. The end of this one repeats any error.
+                let _ = self.log.commit_write();
+            }
         }
-        self.flush_at
+        self.flush_ends_at()
     }
 
     /// Makes a flush due, and with it the maintenance of the log.
     pub(crate) fn maintain(&mut self, now: Duration) {
-        self.flush_at.get_or_insert(now + FLUSH_TIME);
+        self.flush.get_or_insert((now, FLUSH_TIME));
     }
 
     /// Ends the flush if it is due, and returns the writes that have become durable.
     pub(crate) fn flush(&mut self, now: Duration) -> Result<Vec<(Group, Seq)>, LogError> {
         let mut durable = Vec::new();
-        if self.flush_at.take_if(|at| *at <= now).is_some() {
+        if self.flush_ends_at().is_some_and(|at| at <= now) {
+            self.flush = None;
             self.feed()?;
             while self.log.has_pending() {
                 match self.log.commit() {
@@ -93,6 +108,9 @@ impl SteppedLog {
                         break;
                     }
                     Err(error) => return Err(error),
+                }
+                if self.disk_flush_time().is_some() {
+                    break;
                 }
             }
             while self.log.maintain()? {}

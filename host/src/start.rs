@@ -212,7 +212,7 @@ pub(crate) fn start(
         Scrubbing::start(runtime.clone(), scrub, now)
     });
     let scrub = scrub.transpose().map_err(thread_failed)?;
-    let files = Files::start(opened.directory, opened.log, scrub, env.durability, &shared)
+    let files = Files::start(opened.directory, opened.log, scrub, env.durability, config, &shared)
         .map_err(thread_failed)?;
     shared.status_cache().stall = files.log.stall_detector();
     let fetches = workers::fetches(reader.clone(), Arc::clone(&inbox)).map_err(thread_failed)?;

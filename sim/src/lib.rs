@@ -82,6 +82,7 @@ mod scenario;
 mod services;
 mod short_run;
 mod simulation;
+mod slow_disks;
 mod state_dump;
 mod sweep;
 mod switching;
@@ -117,6 +118,7 @@ pub use {
 pub use {
     damage::run_damage,
     links::run_links,
+    slow_disks::run_slow_disks,
     mistakes::run_mistakes,
     moves::{MovesReport, run_groups, run_moves},
     replacements::run_replacements,

@@ -378,6 +378,19 @@ impl<'a> Cluster<'a> {
         self.writes.spawn(async move { reply.await.ok().and(entry) });
     }
 
+    /// Proposes an entry at `id`. The future returns whether it is answered `within` that time.
+    pub(crate) fn write_at(
+        &mut self,
+        id: NodeId,
+        group: GroupId,
+        within: Duration,
+    ) -> impl Future<Output = bool> + use<> {
+        self.last_entry += 1;
+        let client = self.running[&id].clients[group.number() as usize].clone();
+        let reply = client.propose(Command::Add(self.last_entry), within);
+        async { reply.await.is_ok() }
+    }
+
     /// Proposes an entry unless the load pauses, and returns while it is probably being decided.
     pub(crate) async fn begin_write(&mut self) {
         if !self.is_idle {

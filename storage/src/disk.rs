@@ -117,6 +117,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns how long a flush of a simulated disk takes in paused time, if a test has set that.
+    fn simulated_flush_time(&self) -> Option<Duration> {
+        None
+    }
+
     /// Waits before the caller repeats a failed read. The default returns at once, which suits a
     /// simulated disk.
     fn pause(&self, duration: Duration) {

@@ -16,6 +16,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::memory_disk::{name_in, not_found};
 use super::{Disk, DiskFile, OpenMode, SECTOR_BYTES, TOO_MANY_FILES};
@@ -85,6 +86,7 @@ struct Sim {
     volume: Option<u64>,
     /// How many writes have failed for lack of space.
     times_full: u64,
+    flush_time: Option<Duration>,
     /// The reads that fail, counted from the next one.
     outage: Range<u64>,
     bad_ranges: Vec<(String, Range<u64>)>,
@@ -167,6 +169,7 @@ impl SimDisk {
             capacity: None,
             volume: None,
             times_full: 0,
+            flush_time: None,
             bad_ranges: Vec::new(),
             outage: 0..0,
         };
@@ -223,6 +226,7 @@ impl SimDisk {
             capacity: sim.capacity,
             volume: sim.volume,
             times_full: sim.times_full,
+            flush_time: sim.flush_time,
             bad_ranges: Vec::new(),
             outage: 0..0,
         };
@@ -246,6 +250,11 @@ impl SimDisk {
     /// blocks until it is closed.
     pub fn set_volume(&self, bytes: u64) {
         self.sim().volume = Some(bytes);
+    }
+
+    /// Sets how long each flush of the log takes for a node in paused time, also the running one.
+    pub fn set_flush_time(&self, time: Duration) {
+        self.sim().flush_time = Some(time);
     }
 
     /// Returns how many writes have failed for lack of space.
@@ -556,6 +565,10 @@ impl Disk for SimDisk {
     fn free_bytes(&self) -> Option<u64> {
         let sim = self.sim();
         sim.free().or_else(|| sim.capacity.is_none().then_some(u64::MAX))
+    }
+
+    fn simulated_flush_time(&self) -> Option<Duration> {
+        self.sim().flush_time
     }
 
     fn create_dir_all(&self, dir: &str) -> io::Result<()> {

@@ -22,6 +22,7 @@ pub(crate) enum Trouble {
     Mistakes,
     Damage,
     SlowLinks,
+    SlowDisks,
     SmallVolumes,
 }
 
@@ -40,7 +41,9 @@ impl Kind {
             all.extend(workloads.map(|&workload| Self { workload, ..plain }));
             let with = |trouble| Self { trouble: Some(trouble), ..plain };
             all.extend([Trouble::Mistakes, Trouble::Damage, Trouble::SmallVolumes].map(with));
-            all.extend((driver != DriverName::Local).then(|| with(Trouble::SlowLinks)));
+            if driver != DriverName::Local {
+                all.extend([Trouble::SlowLinks, Trouble::SlowDisks].map(with));
+            }
             if driver == DriverName::Quorum {
                 all.extend(plain.with_each_scenario());
             }
@@ -70,6 +73,7 @@ impl fmt::Display for Kind {
             Some(Trouble::Mistakes) => " --mistakes",
             Some(Trouble::Damage) => " --damage",
             Some(Trouble::SlowLinks) => " --links",
+            Some(Trouble::SlowDisks) => " --slow-disks",
             Some(Trouble::SmallVolumes) => " --volumes",
         })?;
         if self.workload != Workload::Keys {

@@ -57,6 +57,10 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
     #[arg(conflicts_with_all = ["mistakes", "damage", "links", "search"])]
     volumes: bool,
+    /// Run whole nodes whose disks are slow or hang, and pause them
+    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
+    #[arg(conflicts_with_all = ["mistakes", "damage", "links", "volumes", "search"])]
+    slow_disks: bool,
     /// The scenario to run; by default each seed picks one. Quorum driver only.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
@@ -109,6 +113,7 @@ impl Arguments {
             (self.damage, Trouble::Damage),
             (self.links, Trouble::SlowLinks),
             (self.volumes, Trouble::SmallVolumes),
+            (self.slow_disks, Trouble::SlowDisks),
         ];
         let trouble = flags.into_iter().find_map(|(is_set, trouble)| is_set.then_some(trouble));
         Kind { driver, scenario, workload, trouble }

@@ -2,7 +2,7 @@
 
 use quorate_sim::{
     Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
-    Subject, Violation, run_cluster_with, run_damage, run_groups, run_links, run_mistakes,
+    Subject, Violation, run_cluster_with, run_damage, run_groups, run_links, run_mistakes, run_slow_disks,
     run_replacements, run_volumes, run_with,
 };
 
@@ -48,6 +48,7 @@ impl Total {
                 Trouble::Mistakes => run_mistakes,
                 Trouble::Damage => run_damage,
                 Trouble::SlowLinks => run_links,
+                Trouble::SlowDisks => run_slow_disks,
                 Trouble::SmallVolumes => run_volumes,
             };
             return run(driver, seed, &mut print_line).map(Self::WholeNodes);
