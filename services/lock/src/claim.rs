@@ -30,12 +30,22 @@ pub(crate) struct Claim {
     /// The request in a lease whose outcome is unknown. It is resolved before any other: applied
     /// after the release, it would hold the lock for as long as the lease lives.
     unresolved: Option<Attempt>,
+    /// How long the next request is expected to take.
+    latency: Duration,
 }
 
 impl Claim {
     pub(crate) fn new(keeper: Keeper, name: String, holder: String, options: LockOptions) -> Self {
         let may_be_resumed = options.holder.is_some();
-        Self { keeper, name, holder, options, may_be_resumed, unresolved: None }
+        Self {
+            keeper,
+            name,
+            holder,
+            options,
+            may_be_resumed,
+            unresolved: None,
+            latency: Duration::ZERO,
+        }
     }
 
     pub(crate) async fn run(mut self, mut caller: Responder) {
@@ -76,7 +86,12 @@ impl Claim {
             let sent_at = Instant::now();
             // A request that does not wait either gets the lock or leaves the queue.
             let is_last = deadline.is_some_and(|at| at <= sent_at);
-            match self.request(!is_last).await {
+            let answer = self.request(!is_last).await;
+            // The request may have been lost, so the next one must leave time for another.
+            let within = self.keeper.within.unwrap_or_default().saturating_sub(answered.elapsed());
+            let left = self.options.wait.saturating_sub(began.elapsed()).max(within);
+            self.latency = sent_at.elapsed().min(left / 4);
+            match answer {
                 Ok(Some(Acquired::Granted { token, .. })) => return Ok(Some((token, sent_at))),
                 Ok(Some(Acquired::Held { by, left_ms })) => {
                     return Err(LockError::Held { by, left: Duration::from_millis(left_ms) });
@@ -115,6 +130,7 @@ impl Claim {
     async fn request(&mut self, waits: bool) -> Result<Option<Acquired>, KvError> {
         let (keeper, name, holder) = (&self.keeper, &self.name, &self.holder);
         let LockOptions { priority, metadata, .. } = &self.options;
+        let within = keeper.request_timeout(self.latency);
         if let Some(lease) = &keeper.lease {
             let result = match self.unresolved.take() {
                 Some(attempt) => {
@@ -122,7 +138,7 @@ impl Claim {
                 }
                 None => {
                     let body = (name, holder, lease.token(), waits, priority, metadata);
-                    keeper.call(protocol::ACQUIRE_IN_LEASE, &body).await
+                    keeper.call(protocol::ACQUIRE_IN_LEASE, &body, within).await
                 }
             };
             self.unresolved = result.as_ref().err().and_then(KvError::unresolved);
@@ -130,7 +146,7 @@ impl Claim {
         }
         let wait_ms = if waits { keeper.ttl_ms() } else { 0 };
         let body = (name, holder, keeper.ttl_ms(), wait_ms, priority, metadata);
-        keeper.call(protocol::ACQUIRE, &body).await.map(Some)
+        keeper.call(protocol::ACQUIRE, &body, within).await.map(Some)
     }
 
     /// Leaves the queue, and releases the lock if it was granted in the meantime.

@@ -71,7 +71,7 @@ impl Guard {
     /// gives the holder time to stop its work.
     ///
     /// If that clock pauses while the machine is suspended, the holder only notices the loss at the
-    /// next answered renewal. Renewals are sent three times per TTL, and at least every ten
+    /// next answered renewal. Renewals are sent five times per TTL, and at least every ten
     /// seconds.
     ///
     /// After [`Locks::close`](crate::Locks::close), it returns at once.

@@ -1,6 +1,9 @@
 //! Keeps a lock or a lease alive for its guard, and ends it when the guard is gone.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use quorate_replicator::ShardKey;
@@ -21,6 +24,11 @@ use crate::{Guard, protocol};
 
 /// The longest renewal interval. Bounds how late a holder with a long TTL notices a lost lock.
 const RENEW_MAX: Duration = Duration::from_secs(10);
+
+/// The number of renewals in one TTL. The usual interval leaves three fifths of the TTL for a
+/// renewal that is suddenly slow.
+const RENEWALS_MIN: u32 = 5;
+const RENEWALS_MAX: u32 = 50;
 
 /// The state of the background task of one lock or lease.
 pub(crate) struct Keeper {
@@ -131,38 +139,67 @@ impl Keeper {
     }
 
     /// Renews the subject, which was granted after `sent_at`, until it is lost.
+    ///
+    /// Each renewal must be answered before the previous one has run out. On a slow cluster, it
+    /// must therefore be sent before that one is answered.
     async fn renew(&self, subject: Subject<'_>, sent_at: Instant, until: &watch::Sender<Instant>) {
-        let pause = (self.ttl / 3).min(RENEW_MAX);
-        let mut next = sent_at + pause;
+        let (mut last_sent_at, mut latency) = (sent_at, sent_at.elapsed());
+        let mut pending = Vec::new();
         loop {
-            sleep_until(next).await;
+            let pause = self.pause(latency);
+            let pause = if pending.is_empty() { pause.min(RENEW_MAX) } else { pause };
             let end = *until.borrow();
-            // A late answer to the first request counts. It may be lost, so others follow.
-            let (sent_at, is_renewed) = tokio::select! {
+            let (position, answer) = tokio::select! {
                 biased;
-                Some(answer) = self.renew_until(subject, end, Duration::MAX) => answer,
-                Some(answer) = async {
-                    sleep(self.request_timeout()).await;
-                    self.renew_until(subject, end, self.request_timeout()).await
-                } => answer,
-                else => return,
+                answered = first_of(&mut pending) => answered,
+                () = sleep_until(end) => return,
+                () = sleep_until(last_sent_at + pause) => {
+                    last_sent_at = Instant::now();
+                    pending.push(Box::pin(self.renewal(subject, latency)));
+                    continue;
+                }
             };
+            pending.drain(..=position);
+            let Some((sent_at, is_renewed)) = answer else { continue };
             if !is_renewed {
                 until.send_replace(sent_at);
                 return;
             }
-            next = sent_at + pause;
+            (last_sent_at, latency) = (last_sent_at.max(sent_at), sent_at.elapsed());
             let is_held = until.send_if_modified(|until| {
                 // Once a guard may have reported the lock as lost, it must stay lost.
                 let is_held = Instant::now() < *until;
                 if is_held {
-                    *until = sent_at + self.safe_ttl();
+                    *until = (sent_at + self.safe_ttl()).max(*until);
                 }
                 is_held
             });
             if !is_held {
                 return;
             }
+        }
+    }
+
+    /// Returns the time between two renewals. It takes half of what their `latency` leaves of the
+    /// safe time, so that they may become slower by the other half.
+    fn pause(&self, latency: Duration) -> Duration {
+        (self.safe_ttl().saturating_sub(latency) / 2)
+            .clamp(self.ttl / RENEWALS_MAX, self.ttl / RENEWALS_MIN)
+    }
+
+    /// Renews the subject once. A late answer to the first request counts. It may be lost, so
+    /// others follow when it is overdue.
+    async fn renewal(&self, subject: Subject<'_>, latency: Duration) -> Option<(Instant, bool)> {
+        let end = Instant::now() + self.safe_ttl();
+        let timeout = self.request_timeout(latency);
+        tokio::select! {
+            biased;
+            Some(answer) = self.renew_until(subject, end, Duration::MAX) => Some(answer),
+            Some(answer) = async {
+                sleep(timeout).await;
+                self.renew_until(subject, end, timeout).await
+            } => Some(answer),
+            else => None,
         }
     }
 
@@ -211,16 +248,30 @@ impl Keeper {
         self.ttl - self.ttl / 5
     }
 
-    fn request_timeout(&self) -> Duration {
+    /// Returns the timeout of a request after one that has taken `latency`.
+    pub(crate) fn request_timeout(&self, latency: Duration) -> Duration {
         // A grant that arrives any later would already count as lost.
-        REQUEST_TIMEOUT.min(self.safe_ttl())
+        REQUEST_TIMEOUT.max(2 * latency).min(self.safe_ttl())
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(
         &self,
         kind: u16,
         body: &(impl Serialize + Sync),
+        within: Duration,
     ) -> Result<T, KvError> {
-        Ok(self.kv.call(&self.shard, kind, body, self.request_timeout()).await?.answer)
+        Ok(self.kv.call(&self.shard, kind, body, within).await?.answer)
     }
+}
+
+/// Returns the position and the output of the first future that ends.
+async fn first_of<F: Future + Unpin>(futures: &mut [F]) -> (usize, F::Output) {
+    poll_fn(|context| {
+        let poll = |(at, future)| match F::poll(Pin::new(future), context) {
+            Poll::Ready(output) => Some(Poll::Ready((at, output))),
+            Poll::Pending => None,
+        };
+        futures.iter_mut().enumerate().find_map(poll).unwrap_or(Poll::Pending)
+    })
+    .await
 }

@@ -161,7 +161,7 @@ async fn one_keep_alive_serves_all_locks_until_the_client_is_cut_off() {
     }
     let before = link.proposed.load(Ordering::Relaxed);
     sleep(10 * TTL).await;
-    assert!(link.proposed.load(Ordering::Relaxed) - before <= 31);
+    assert!(link.proposed.load(Ordering::Relaxed) - before <= 51);
     assert!(!lease.is_lost() && guards.iter().all(|guard| !guard.is_lost()));
     link.set(Delivery::Lost);
     guards[0].lost().await;

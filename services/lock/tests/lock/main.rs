@@ -14,4 +14,5 @@ mod machine;
 mod model;
 mod node;
 mod resume;
+mod slow;
 mod support;
