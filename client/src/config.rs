@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_certificate::{Genesis, Tip};
 use quorate_replicator::NodeId;
-use quorate_transport_network::{Limits, peer_table};
+use quorate_transport_network::{CongestionControl, Limits, peer_table};
 use serde::{Deserialize, Serialize};
 
 use crate::error::ClientError;
@@ -67,7 +67,7 @@ pub struct ClientConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<u32>,
     /// The transport that the nodes use.
-    #[serde(skip_serializing_if = "ClientTransport::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub transport: ClientTransport,
     /// The `host:port` of each node, by node id. A subset is enough; other nodes are not contacted.
     #[serde(with = "peer_table")]
@@ -83,6 +83,9 @@ pub struct ClientConfig {
     /// keep-alives in that time.
     #[serde(with = "humantime_serde")]
     pub silence: Duration,
+    /// How QUIC paces what this client sends.
+    #[serde(skip_serializing_if = "is_default")]
+    pub congestion_control: CongestionControl,
 }
 
 impl Default for ClientConfig {
@@ -101,6 +104,7 @@ impl Default for ClientConfig {
             seeds: Vec::new(),
             connect_within: Duration::from_secs(5),
             silence: Duration::from_secs(1),
+            congestion_control: CongestionControl::default(),
         }
     }
 }
@@ -171,6 +175,11 @@ impl ClientConfig {
         let mut limits = Limits::default();
         limits.idle_timeout = self.silence;
         limits.keep_alive = self.silence / 5;
+        limits.congestion_control = self.congestion_control;
         limits
     }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

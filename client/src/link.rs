@@ -85,6 +85,14 @@ impl Link {
         let calls = Calls::start(lane().await?, &mut tasks);
         let pages = Calls::start(lane().await?, &mut tasks);
         let mut notices = Feed::open(lane().await?, &Request::Watch).await?;
+        // Asking now saves a round trip. An old node ends the lane of a request that it does not
+        // know, so the request gets a lane of its own.
+        let early = match stated.get() {
+            None if let Ok(lane) = link.open_lane().await => {
+                Feed::open(lane, &Request::Capabilities).await.ok()
+            }
+            _ => None,
+        };
         let (mut timeline, mut has_custom_machine) = (None, false);
         let mut status = loop {
             match notices.next().await? {
@@ -101,7 +109,7 @@ impl Link {
             Some((driver, known)) if *driver == status.driver => *known,
             _ if !knows_protocol_6 => None,
             _ => {
-                let answer = capabilities(&calls, node).await?;
+                let answer = capabilities(early, &calls, node).await?;
                 stated.get_or_init(|| (status.driver.clone(), answer));
                 answer
             }
@@ -233,8 +241,18 @@ impl Link {
     }
 }
 
-/// Asks for the capabilities of the node's driver. The caller of `open` limits the wait.
-async fn capabilities(calls: &Calls, node: NodeId) -> Result<Option<Capabilities>, String> {
+/// Returns the capabilities of the node's driver, and asks for them unless the `early` request is
+/// answered. The caller of `open` limits the wait.
+async fn capabilities(
+    early: Option<Feed>,
+    calls: &Calls,
+    node: NodeId,
+) -> Result<Option<Capabilities>, String> {
+    if let Some(mut early) = early
+        && let Ok(stated) = early.next().await
+    {
+        return Ok(stated);
+    }
     let answer = calls.ask(&Request::Capabilities, Instant::now() + TIMEOUT_MAX).await;
     let stated = answer.ok().and_then(|answer| decode_all(&answer).ok());
     stated.ok_or_else(|| format!("{node} did not report what its driver tolerates"))

@@ -24,10 +24,6 @@ pub enum ClientTransport {
 }
 
 impl ClientTransport {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     pub(crate) fn dialler(
         self,
         identity: Identity,

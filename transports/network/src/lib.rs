@@ -96,7 +96,7 @@ pub use identity::{Expiry, Identity};
 #[doc(hidden)]
 pub use introductions::{INTRODUCTION_BYTES_MAX, Introductions};
 pub use lane::{Lane, LaneError, LaneReceiver, LaneSender};
-pub use limits::Limits;
+pub use limits::{CongestionControl, Limits};
 pub use runtime_check::check_runtime;
 pub use secret::Secret;
 pub use status::{ClientStatus, Direction, NetworkStatus, PeerStatus, Refusal, TransferStatus};

@@ -96,6 +96,20 @@ pub struct Limits {
     /// The maximum delay before redialling a peer.
     #[serde(with = "humantime_serde")]
     pub backoff_max: Duration,
+    /// How QUIC paces what this end sends. TCP uses the setting of the operating system.
+    pub congestion_control: CongestionControl,
+}
+
+/// A congestion control of QUIC.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum CongestionControl {
+    /// Slows down at each lost packet.
+    #[default]
+    Cubic,
+    /// Estimates the bandwidth, and so keeps its rate on a link that loses packets at random.
+    Bbr,
 }
 
 impl Default for Limits {
@@ -123,6 +137,7 @@ impl Default for Limits {
             stall_timeout: Duration::from_secs(10),
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_secs(5),
+            congestion_control: CongestionControl::default(),
         }
     }
 }

@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quinn::Connection;
-use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
+use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
+use quorate_transport_network::CongestionControl;
 
 /// Above `u32::MAX`, quinn also turns pacing off.
 const LIFTED_WINDOW_BYTES: u64 = 1 << 40;
@@ -33,18 +34,24 @@ pub(crate) fn flush_close(connection: &Connection) {
 
 /// Builds the controller of each connection.
 #[derive(Debug)]
-pub(crate) struct Factory;
+pub(crate) struct Factory(pub(crate) CongestionControl);
 
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let mut cubic = CubicConfig::default();
-        cubic.initial_window(INITIAL_WINDOW_BYTES);
-        let inner = Arc::new(cubic).build(now, current_mtu);
+        let inner = if self.0 == CongestionControl::Bbr {
+            let mut bbr = BbrConfig::default();
+            bbr.initial_window(INITIAL_WINDOW_BYTES);
+            Arc::new(bbr).build(now, current_mtu)
+        } else {
+            let mut cubic = CubicConfig::default();
+            cubic.initial_window(INITIAL_WINDOW_BYTES);
+            Arc::new(cubic).build(now, current_mtu)
+        };
         Box::new(UntilClosed { inner, closed: Arc::default() })
     }
 }
 
-/// quinn's default controller, until the connection is closed.
+/// One of quinn's controllers, until the connection is closed.
 struct UntilClosed {
     inner: Box<dyn Controller>,
     /// Shared, because quinn hands out only clones of a controller.

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use aws_lc_rs::hmac;
@@ -26,6 +27,9 @@ const INCOMING_BYTES_MAX: u64 = 64 << 10;
 
 /// The maximum number of buffered bytes for all connections that await admission.
 const INCOMING_BYTES_TOTAL: u64 = 4 << 20;
+
+/// How long a client that closes lets its connections send their last packet.
+const CLIENT_LINGER: Duration = Duration::from_millis(10);
 
 /// The protocol QUIC.
 #[derive(Clone, Copy, Debug, Default)]
@@ -126,7 +130,10 @@ impl Endpoint for QuicEndpoint {
     }
 
     async fn wait_idle(&self) {
-        self.endpoint.wait_idle().await;
+        // quinn lingers for three probe timeouts, to repeat a close that is lost. A client does not
+        // wait for that: a node loses little if it notices only at the short idle timeout.
+        let linger = if self.is_client { CLIENT_LINGER } else { Duration::MAX };
+        let _ = tokio::time::timeout(linger, self.endpoint.wait_idle()).await;
     }
 }
 

@@ -41,10 +41,10 @@ pub use endpoint::Quic;
 pub use quorate_transport_network::fuzzing;
 pub use quorate_transport_network::{
     Authority, CLIENT_NAME_BYTES_MAX, CertificateInfo, ClientLink, ClientName, ClientStatus,
-    Clients, ConnectError, CredentialError, Direction, Expiry, Identity, Issued, Lane, LaneError,
-    LaneReceiver, LaneSender, Limits, NetworkConfig as QuicConfig, NetworkError as QuicError,
-    NetworkStatus as QuicStatus, PeerStatus, Refusal, Secret, Subject, SubjectError,
-    TransferStatus, Validity, check_runtime, peer_table,
+    Clients, CongestionControl, ConnectError, CredentialError, Direction, Expiry, Identity, Issued,
+    Lane, LaneError, LaneReceiver, LaneSender, Limits, NetworkConfig as QuicConfig,
+    NetworkError as QuicError, NetworkStatus as QuicStatus, PeerStatus, Refusal, Secret, Subject,
+    SubjectError, TransferStatus, Validity, check_runtime, peer_table,
 };
 
 /// The QUIC endpoint of a node.

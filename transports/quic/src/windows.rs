@@ -55,7 +55,7 @@ fn common(limits: &Limits) -> quinn::TransportConfig {
         .stream_receive_window(limits.stream_window().into())
         .max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok())
         .keep_alive_interval(Some(limits.keep_alive))
-        .congestion_controller_factory(Arc::new(congestion::Factory))
+        .congestion_controller_factory(Arc::new(congestion::Factory(limits.congestion_control)))
         .ack_frequency_config(Some(acks))
         .datagram_receive_buffer_size(None);
     config
