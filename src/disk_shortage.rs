@@ -16,6 +16,12 @@ pub(crate) fn describe(status: &Status, metrics: &Metrics) -> Option<String> {
         metrics.space;
     let holder = log_holder.map(|holder| name(holder, status));
     if missing_bytes == 0 {
+        if let Some(voter) = metrics.full_voter {
+            return Some(format!(
+                "too many voters are out of disk space, among them {voter}, so this node refuses \
+                 ordinary writes, too; the status of each says what it needs"
+            ));
+        }
         let free = metrics.disk_free_bytes?;
         let only = format!("only {} MiB are free on the disk", free >> 20);
         return match holder {

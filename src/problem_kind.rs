@@ -91,6 +91,8 @@ pub enum ProblemKind {
     ShrinkFailing,
     /// The process cannot open a further file or connection.
     OpenFilesExhausted,
+    /// Writing the log takes longer than `log.stall_timeout`.
+    DiskSlow,
 }
 
 impl ProblemKind {
@@ -138,6 +140,7 @@ impl ProblemKind {
         Self::CommandsReapplied,
         Self::ShrinkFailing,
         Self::OpenFilesExhausted,
+        Self::DiskSlow,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -185,6 +188,7 @@ impl ProblemKind {
             Self::CommandsReapplied => "commands_reapplied",
             Self::ShrinkFailing => "shrink_failing",
             Self::OpenFilesExhausted => "open_files_exhausted",
+            Self::DiskSlow => "disk_slow",
         }
     }
 
@@ -360,6 +364,10 @@ impl ProblemKind {
                  other files of its data directory with those of the copy, and start and close \
                  the earlier program. The copy lacks all writes since the first start of this \
                  one. Otherwise close the node, which ends this problem, and delete the copy."
+            }
+            Self::DiskSlow => {
+                "Check the disk, and what else uses it. If all nodes are slow, look for shared \
+                 storage, a backup, or a snapshot of the volumes."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

@@ -115,6 +115,7 @@ impl Problems {
             }),
             sessions(status),
             disk_shortage::describe(status, &metrics).map(|it| (ProblemKind::DiskSpaceLow, it)),
+            metrics.slow_disk.clone().map(|it| (ProblemKind::DiskSlow, it)),
             open_files(),
             metrics
                 .shrink_failures

@@ -148,6 +148,14 @@ groups:
           summary: "An import from etcd is unfinished."
           description: "`quorate status` has the details."
 
+      - alert: QuorateDiskSlow
+        expr: quorate_problem{kind="disk_slow"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Writing the log on {{ $labels.instance }} takes longer than log.stall_timeout."
+          description: "Check what else uses the disk. If all nodes are slow, check shared storage."
+
       - alert: QuorateRoundsTooSlow
         expr: max by (job) (quorate_problem{kind="rounds_too_slow"}) == 1
         for: 5m

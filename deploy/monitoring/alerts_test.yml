@@ -263,6 +263,8 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="rounds_too_slow"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="disk_slow"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="validators_differ"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="etcd_import_unfinished"}'
@@ -287,6 +289,7 @@ tests:
           - { labels: '{alertname="QuorateShrinkFailing"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorEquivocated"}', value: 1 }
           - { labels: '{alertname="QuorateRoundsTooSlow"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorsDiffer"}', value: 1 }
           - { labels: '{alertname="QuorateEtcdImportUnfinished"}', value: 1 }
           - { labels: '{alertname="QuorateClientsStalled"}', value: 1 }

@@ -24,6 +24,7 @@ pub(crate) struct Administration {
     members: MemberList,
     step_down: StepDown,
     pub(crate) is_disk_stalled: bool,
+    pub(crate) leads_while_full: bool,
 }
 
 /// An action that an admin request requires.
@@ -45,6 +46,7 @@ impl Administration {
             members: MemberList::default(),
             step_down: StepDown::default(),
             is_disk_stalled: false,
+            leads_while_full: false,
         }
     }
 
@@ -175,7 +177,7 @@ impl Administration {
     }
 
     /// Returns the request to step down, if it is due. Call this after each turn in which this node
-    /// leads other voters with a full or stalled disk. `is_new` means that it was just elected.
+    /// leads other voters although it is unfit. `is_new` means that it was just elected.
     pub(crate) fn step_down(&mut self, now: Now, is_new: bool) -> Option<Input> {
         let is_due = self.step_down.is_due(now, is_new);
         is_due.then_some(Self::internal(Admin::StepDown))

@@ -263,7 +263,7 @@ impl<C: Responders> HostCore<C> {
         if let Some(below) = self.checkpoints.schedule.advance_reclaim()
             && below > self.log.first()
         {
-            self.engine.trim_log(below, self.log.is_reset());
+            self.engine.trim_log(below);
         }
         let Self { batcher, engine, pool, state, clock, .. } = self;
         if !state.is_lent() {
@@ -464,6 +464,7 @@ impl<C: Responders> HostCore<C> {
     #[inline]
     fn follow(&mut self, now: Now, entry: &Entry, mark: Bytes, batch: &mut Applied) -> Input {
         let (index, replies) = (entry.index, std::mem::take(&mut batch.replies));
+        self.pool.patience.batch_applied(now);
         self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
         self.meter.applied(batch.frames, batch.after.bytes - batch.before.bytes);
         self.subscriptions.applied(batch.position, &mut batch.accepted, replies, &self.state);
@@ -552,7 +553,8 @@ impl<C: Responders> HostCore<C> {
     fn report(&mut self, now: Now, effects: &mut Effects<C>) {
         let is_new = self.status.refresh(now, self.engine.get(), &mut effects.events);
         self.clock.pause_if_down(self.status.proposer().is_some(), self.engine.get(), now);
-        if (self.admission.is_storage_full() || self.admin.is_disk_stalled)
+        let lacks_room = self.admission.is_storage_full() && !self.admin.leads_while_full;
+        if (lacks_room || self.admin.is_disk_stalled)
             && self.status.leads_others()
             && let Some(step_down) = self.admin.step_down(now, is_new)
         {

@@ -9,7 +9,7 @@ use quorate_driver_api::{
 use quorate_replicator::NodeId;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::planted;
-use quorate_storage::{Body, Entry, Index, Record, Seq};
+use quorate_storage::{Body, Entry, Index, Seq};
 
 use crate::effects::Sent;
 use crate::peers::oversized::Oversized;
@@ -153,17 +153,9 @@ impl EngineLoop {
         self.engine.postpone_snapshot();
     }
 
-    /// See [`Engine::trim_log`]. `is_reset` says that an earlier turn has reset the log to a
-    /// snapshot that is not installed yet.
-    ///
-    /// An engine forgets its log at a reset. On a full disk, the reset can wait behind entries that
-    /// fit only after a trim, so the host writes that trim.
-    pub(crate) fn trim_log(&mut self, below: Index, is_reset: bool) {
-        if is_reset || self.out.writes.iter().any(|it| matches!(it.record, Record::Reset { .. })) {
-            self.out.write(false, Record::Trim { below });
-        } else {
-            self.engine.trim_log(below, &mut self.out);
-        }
+    /// See [`Engine::trim_log`].
+    pub(crate) fn trim_log(&mut self, below: Index) {
+        self.engine.trim_log(below, &mut self.out);
     }
 
     /// Settles the engine, and moves the messages whose write is `durable` to `sends`.

@@ -16,7 +16,7 @@ use quorate_replicator::{
 use quorate_storage::{Group, Index, LogReader, Seal, Seq};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::room::Sample;
+use crate::room::{Sample, Shortage};
 use crate::snapshots::SnapshotReport;
 use crate::waiters::{
     AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber, Timed,
@@ -35,6 +35,10 @@ pub(crate) enum Command {
     Cut(Option<Arc<dyn Router>>, oneshot::Sender<CutAnswer>),
     /// The transport's hint that a peer has died.
     PeerGone(NodeId),
+    /// A peer reports how long its flushes take.
+    PeerFlushes(NodeId, Duration),
+    /// A peer reports whether it has disk space.
+    PeerRoom(NodeId, Shortage),
     LogFailed(String),
     /// Flushes the log, and trims each of these groups past its unreadable entry.
     MaintainLog(BTreeMap<Group, Index>),

@@ -7,7 +7,7 @@ use quorate_engine::{OpenDatabase, Stores, StoresConfig};
 use quorate_replicator::{Durability, Env, OpenError, SessionId, StateMachine, limits};
 use quorate_storage::{
     DataDir, DataMode, Disk, Group, Health, Identity, Log, LogError, LogThread, MemoryDisk,
-    OnDurable, OnFlush, RealDisk, Record, Seq, StallDetector,
+    OnDurable, OnFlush, RealDisk, Record, Seq,
 };
 
 use crate::HostConfig;
@@ -261,14 +261,6 @@ impl LogSide {
             Self::Thread(thread) => thread.maintain(),
             Self::Stepped(stepped) => stepped.maintain(now),
             Self::Inline(_) => {}
-        }
-    }
-
-    /// Returns `None` for a log in memory, which cannot stall.
-    pub(crate) fn stall_detector(&self) -> Option<StallDetector> {
-        match self {
-            Self::Thread(thread) => Some(thread.stall_detector()),
-            Self::Inline(_) | Self::Stepped(_) => None,
         }
     }
 

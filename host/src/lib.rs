@@ -25,6 +25,7 @@ mod consent;
 mod damage;
 mod databases;
 mod deprecated;
+mod disk_speed;
 mod driver;
 mod edits;
 mod evidence;

@@ -55,6 +55,9 @@ impl SteppedLog {
         group: Group,
         writes: Vec<(Seq, bool, Record)>,
     ) -> Result<(), LogError> {
+        if self.is_syncing() {
+            return self.queue.submit(group, writes);
+        }
         if !self.is_blocked && self.log.health() != Health::Full {
             return self.log.submit(group, writes);
         }
@@ -73,6 +76,11 @@ impl SteppedLog {
         self.disk.as_ref()?.simulated_flush_time()
     }
 
+    /// Returns whether later writes wait for the next flush, as they do in a thread.
+    fn is_syncing(&self) -> bool {
+        self.flush.is_some() && self.disk_flush_time().is_some()
+    }
+
     fn flush_ends_at(&self) -> Option<Duration> {
         self.flush.map(|(began, time)| began + time.max(self.disk_flush_time().unwrap_or(time)))
     }
@@ -81,10 +89,6 @@ impl SteppedLog {
     pub(crate) fn schedule(&mut self, now: Duration) -> Option<Duration> {
         if self.flush.is_none() && (self.log.wants_commit() || self.is_blocked) {
             self.flush = Some((now, if self.is_blocked { FULL_RETRY } else { FLUSH_TIME }));
-            if self.disk_flush_time().is_some() {
-                // Later writes wait for the next flush. The end of this one repeats any error.
-                let _ = self.log.commit_write();
-            }
         }
         self.flush_ends_at()
     }
@@ -99,7 +103,10 @@ impl SteppedLog {
         let mut durable = Vec::new();
         if self.flush_ends_at().is_some_and(|at| at <= now) {
             self.flush = None;
-            self.feed()?;
+            let is_slow = self.disk_flush_time().is_some();
+            if !is_slow || self.is_blocked {
+                self.feed()?;
+            }
             while self.log.has_pending() {
                 match self.log.commit() {
                     Ok(flushed) => durable.extend(flushed),
@@ -109,11 +116,12 @@ impl SteppedLog {
                     }
                     Err(error) => return Err(error),
                 }
-                if self.disk_flush_time().is_some() {
-                    break;
-                }
             }
             while self.log.maintain()? {}
+            if is_slow {
+                self.feed()?;
+                self.feed.note(&self.log, &mut self.queue);
+            }
         }
         Ok(durable)
     }

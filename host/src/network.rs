@@ -17,8 +17,10 @@ use tokio::sync::Semaphore;
 
 use crate::command::Command;
 use crate::damage::quorum_query::Answerer;
+use crate::disk_speed::DiskSpeed;
 use crate::inbox::Inbox;
 use crate::overflow::{Congestion, Overflow};
+use crate::room::Shortage;
 use crate::snapshots::{SnapshotReport, Snapshots};
 
 /// The maximum bytes per channel that are queued for the next round. Further packets wait at
@@ -34,6 +36,7 @@ pub(crate) struct Network {
     transport: Arc<dyn Transport>,
     snapshots: Arc<Snapshots>,
     liveness: Liveness,
+    pub(crate) may_members_lie: bool,
     /// The real time at which the round of the last heartbeat began.
     heartbeat_at: Option<Instant>,
     peer_set: PeerSet,
@@ -77,6 +80,7 @@ impl Network {
             transport,
             snapshots,
             liveness,
+            may_members_lie,
             heartbeat_at,
             peer_set,
             overflow: Overflow::default(),
@@ -114,9 +118,20 @@ impl Network {
         self.liveness.admits_hint(node, now)
     }
 
-    /// Periodically announces that this process is alive and which of its groups have stopped, and
-    /// disconnects removed members. Returns the peers that have gone silent.
-    pub(crate) fn tick(&mut self, now: Duration, stopped: Vec<usize>) -> Vec<NodeId> {
+    /// Returns the peers that this node hears.
+    pub(crate) fn alive(&self) -> Vec<NodeId> {
+        self.peers().filter(|peer| self.liveness.is_alive(*peer)).collect()
+    }
+
+    /// Periodically announces that this process is alive, which of its groups have stopped, and the
+    /// `reports` about its disk. Disconnects removed members, and returns the peers that have gone
+    /// silent.
+    pub(crate) fn tick(
+        &mut self,
+        now: Duration,
+        stopped: Vec<usize>,
+        reports: impl IntoIterator<Item = Bytes>,
+    ) -> Vec<NodeId> {
         let (announce, gone) = self.liveness.tick(now);
         if announce {
             let _context = self.runtime.enter();
@@ -124,16 +139,21 @@ impl Network {
                 self.transport.members(&reached);
             }
             let alive = (0, Packet::Alive(self.peer_set.known().clone()));
-            for (group, packet) in std::iter::once(alive)
+            let packets = std::iter::once(alive)
                 .chain(stopped.into_iter().map(|group| (group, Packet::Stopped)))
-            {
-                let bytes = packet.encode(group_id(group));
-                for peer in self.peers().filter(|peer| self.peer_set.is_member(*peer)) {
-                    let _ = self.transport.send(peer, packet.channel(true), bytes.clone());
-                }
-            }
+                .map(|(group, packet)| packet.encode(group_id(group)));
+            // The reports go first, because a peer that is alive without them counts as healthy.
+            reports.into_iter().chain(packets).for_each(|bytes| self.broadcast(&bytes));
         }
         gone
+    }
+
+    /// Sends a small message to each member, unless its queue is full.
+    pub(crate) fn broadcast(&self, message: &Bytes) {
+        let _context = self.runtime.enter();
+        for peer in self.peers().filter(|peer| self.peer_set.is_member(*peer)) {
+            let _ = self.transport.send(peer, Channel::Control, message.clone());
+        }
     }
 
     /// Returns for how long the process was frozen before the round that begins `now`, if it was.
@@ -261,6 +281,12 @@ async fn inspected(
 impl Inbound for Receiver {
     async fn message(&self, from: NodeId, channel: Channel, message: Bytes) {
         let Ok((group, packet)) = Packet::decode(&message) else {
+            if let Some(flush_time) = DiskSpeed::decode(&message) {
+                return self.inbox.report(Command::PeerFlushes(from, flush_time));
+            }
+            if let Some(shortage) = Shortage::decode(&message) {
+                return self.inbox.report(Command::PeerRoom(from, shortage));
+            }
             // The message is either a query or an answer about damage, or it comes from another
             // version or a faulty node.
             self.answerer.shared.checkpoint_query().receive(from, &message);

@@ -7,6 +7,7 @@
 //! ```
 
 mod policy;
+mod shortages;
 mod survey;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ use quorate_storage::{
 };
 
 use self::policy::{Actions, Claim, Volume};
+pub(crate) use self::shortages::{Shortage, Shortages};
 pub(crate) use self::survey::{Sample, Survey};
 use crate::HostConfig;
 

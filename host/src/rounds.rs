@@ -9,6 +9,7 @@ mod commands;
 mod damaged_log;
 mod disk_space;
 mod effects;
+mod leadership;
 mod peers;
 mod shutdown;
 
@@ -22,6 +23,7 @@ use quorate_replicator::{Clock, NodeId};
 use crate::added_groups::AddedGroups;
 use crate::appliers::Appliers;
 use crate::command::{Command, ForGroup};
+use crate::disk_speed::DiskSpeed;
 use crate::edits::Edits;
 use crate::evidence::EvidenceLog;
 use crate::files::{Files, LogSide};
@@ -32,7 +34,7 @@ use crate::meter::Meter;
 use crate::network::Network;
 use crate::notes::Notes;
 use crate::peer_reports::PeerReports;
-use crate::room::Room;
+use crate::room::{Room, Shortages};
 use crate::runtime_time::RuntimeTime;
 use crate::schedule::Schedule;
 use crate::shared::Shared;
@@ -77,8 +79,14 @@ pub(crate) struct Rounds {
     pub(crate) schedule: Schedule,
     /// Writes that the log has not accepted yet.
     pub(crate) backlog: Backlog,
-    /// Whether the disk is full, as last reported to the cores.
+    pub(crate) shortages: Shortages,
+    /// Whether the node or its quorum lacks disk space, and whether it still leads, as last
+    /// reported to the cores.
     pub(crate) full: bool,
+    pub(crate) leads_while_full: bool,
+    pub(crate) disk_speed: DiskSpeed,
+    /// Whether the disk is slow, as last published.
+    pub(crate) is_disk_slow: bool,
     /// The groups that this node should not lead, as last reported to the cores.
     pub(crate) unfit_to_lead: BTreeSet<usize>,
     pub(crate) links: SharedLinks,
@@ -114,6 +122,7 @@ impl Rounds {
     fn run(&mut self, commands: &mut Vec<Command>) -> Round {
         let now = self.clock.now();
         self.check_freeze(now);
+        self.disk_speed.begin_round(now);
         for command in commands.drain(..) {
             self.handle(now, command);
         }
@@ -126,6 +135,9 @@ impl Rounds {
         }
         self.check_disk_space(now);
         self.check_peers(now);
+        if self.disk_speed.is_due() {
+            self.check_disk_speed();
+        }
         self.schedule.wake_expired(now);
         let mut answers = 0;
         // A group that needs another turn gets it in the next round, after new commands.
@@ -167,6 +179,7 @@ impl Rounds {
             reports,
             jobs,
             fetch,
+            self.disk_speed.wake_at(self.is_disk_slow),
             self.room.as_ref().and_then(|room| room.wake_at(self.full)),
         ]
         .into_iter()

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use quorate_engine::HostCore;
 use quorate_replicator::{GroupMetrics, GroupStatus, Health, Metrics, Role};
-use quorate_storage::StallDetector;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::command::Command;
 use crate::damage::checkpoint_query::CheckpointQuery;
+use crate::disk_speed::SlowDisk;
 use crate::inbox::Inbox;
 use crate::listeners::Listeners;
 use crate::waiters::Waiters;
@@ -64,7 +64,8 @@ pub(crate) struct StatusCache {
     pub(crate) damaged: BTreeSet<usize>,
     /// Those of them whose log is the only stored copy of the state. Nothing may trim it.
     pub(crate) needs_log: BTreeSet<usize>,
-    pub(crate) stall: Option<StallDetector>,
+    /// Why clients should use another node, if the disk is the reason.
+    stall: Option<String>,
     /// A task that runs until the node is closed, unless its runtime ends before.
     runtime_probe: Option<JoinHandle<()>>,
     pub(crate) metrics: Metrics,
@@ -153,6 +154,11 @@ impl StatusCache {
         self.groups.get(group).cloned()
     }
 
+    /// Returns the status of the group whose members the others follow.
+    pub(crate) fn first_group(&self) -> &GroupStatus {
+        &self.groups[0]
+    }
+
     /// Returns whether a group waits for a snapshot in place of its state.
     pub(crate) fn lacks_state(&self) -> bool {
         self.waiting
@@ -171,8 +177,24 @@ impl StatusCache {
         self.stopped.keys().copied().collect()
     }
 
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.stall.as_ref().is_some_and(StallDetector::is_stalled)
+    /// Records whether the disk is slow. The node stays ready unless its disk hangs, or a voter is
+    /// faster. If members may lie, more of them must be faster than may lie.
+    pub(crate) fn set_disk_speed(&mut self, slow: Option<&SlowDisk>, may_members_lie: bool) {
+        (self.stall, self.metrics.slow_disk) = (None, None);
+        let Some(SlowDisk { timeout, hangs, faster }) = slow else { return };
+        let voters = &self.first_group().members;
+        let faster = faster.iter().filter(|peer| voters.contains(peer)).count();
+        let liars = if may_members_lie { voters.len().saturating_sub(1) / 3 } else { 0 };
+        let others = match faster {
+            0 if voters.len() <= 1 => "",
+            0 => ", and no other voter is much faster",
+            _ => ", and another voter is much faster",
+        };
+        let message = format!("writing the log takes longer than {timeout:?}{others}");
+        if *hangs || faster > liars {
+            self.stall = Some(format!("the disk is stalled: {message}; check the disk"));
+        }
+        self.metrics.slow_disk = Some(message);
     }
 
     /// Returns the node's health, which is the worst of all groups.
@@ -195,12 +217,7 @@ impl StatusCache {
             return Health::Waiting { reason: reason.into() };
         }
         // Checked before `full`, because clients keep reading from a node whose disk is only full.
-        if let Some(stall) = self.stall.as_ref().filter(|stall| stall.is_stalled()) {
-            let reason = format!(
-                "the disk is stalled: writing the log takes longer than {:?}; check the disk, or \
-                 raise log.stall_timeout",
-                stall.timeout()
-            );
+        if let Some(reason) = self.stall.clone() {
             return Health::Waiting { reason };
         }
         if self.lacks_descriptors {

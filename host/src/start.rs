@@ -22,6 +22,7 @@ use crate::damage::marker;
 use crate::damage::quorum_query::Answerer;
 use crate::damage::scrub::{Scrub, Scrubbing, Sources};
 use crate::databases::open_copy;
+use crate::disk_speed::DiskSpeed;
 use crate::driver::ConfiguredDriver;
 use crate::edits::{Edits, Found, checkpoint_of};
 use crate::evidence::EvidenceLog;
@@ -35,7 +36,7 @@ use crate::node::HostNode;
 use crate::notes::Notes;
 use crate::peer_reports::PeerReports;
 use crate::placement::Placement;
-use crate::room::Room;
+use crate::room::{Room, Shortages};
 use crate::rounds::Rounds;
 use crate::routing::Routing;
 use crate::runtime_time::RuntimeTime;
@@ -214,7 +215,6 @@ pub(crate) fn start(
     let scrub = scrub.transpose().map_err(thread_failed)?;
     let files = Files::start(opened.directory, opened.log, scrub, env.durability, config, &shared)
         .map_err(thread_failed)?;
-    shared.status_cache().stall = files.log.stall_detector();
     let fetches = workers::fetches(reader.clone(), Arc::clone(&inbox)).map_err(thread_failed)?;
     let watchdog =
         Watchdog::start(Arc::clone(&inbox), Arc::clone(&env.clock)).map_err(thread_failed)?;
@@ -248,6 +248,8 @@ pub(crate) fn start(
         node: env.node,
         backlog: Backlog::new(slots.len()),
         schedule: Schedule::new(slots.len()),
+        disk_speed: DiskSpeed::new(config.log.stall_timeout, slots.len(), now),
+        is_disk_slow: false,
         groups: slots,
         added_groups: AddedGroups::new(config.groups),
         shared: Arc::clone(&shared),
@@ -267,7 +269,9 @@ pub(crate) fn start(
         peer_reports: PeerReports::default(),
         has_new_members: false,
         leaders: config.leaders_together.then(|| Leaders::new(env.node)),
+        shortages: Shortages::default(),
         full: false,
+        leads_while_full: true,
         links: SharedLinks::default(),
         unfit_to_lead: BTreeSet::new(),
         room,

@@ -18,6 +18,9 @@ pub struct Metrics {
     pub reads: Histogram,
     /// The time to write and flush one block of the log. Empty with durability in memory.
     pub log_flushes: Histogram,
+    /// Present while writing the log takes longer than its stall timeout. The text says whether
+    /// another voter is faster.
+    pub slow_disk: Option<String>,
     /// The time to store a checkpoint.
     pub checkpoints: Histogram,
     /// Proposals that ended with an error, such as an overload or a full disk.
@@ -34,6 +37,9 @@ pub struct Metrics {
     pub disk_free_bytes: Option<u64>,
     /// How the node shares out its disk.
     pub space: SpaceMetrics,
+    /// A voter that is out of disk space, if too few have room to form a quorum. This node then
+    /// takes no ordinary writes either.
+    pub full_voter: Option<NodeId>,
     /// Snapshots that reached a peer.
     pub snapshots_sent: u64,
     /// Snapshots that did not reach a peer.

@@ -42,7 +42,7 @@ pub enum Health {
         /// The reason why the node is waiting.
         reason: String,
     },
-    /// The disk is too full for new frames.
+    /// The disk of this node, or those of too many voters, are too full for new frames.
     StorageFull,
     /// The node was closed.
     Closed,

@@ -118,9 +118,9 @@ pub use {
 pub use {
     damage::run_damage,
     links::run_links,
-    slow_disks::run_slow_disks,
     mistakes::run_mistakes,
     moves::{MovesReport, run_groups, run_moves},
     replacements::run_replacements,
+    slow_disks::run_slow_disks,
     volumes::run_volumes,
 };

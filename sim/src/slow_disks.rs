@@ -6,12 +6,13 @@
 //!    cluster has adapted, a write takes only the flushes that its protocol needs.
 //! 2. A change costs a bounded number of elections, and an adapted cluster holds none.
 //! 3. The fastest node is ready, and a node whose disk hangs is not.
-//! 4. A pause causes no election, and makes no node unready.
+//! 4. A pause causes no election, and no node blames its disk for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_replicator::{Health, NodeId};
+use quorate_transport_memory::LinkFaults;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, advance, sleep};
 
@@ -51,13 +52,18 @@ pub fn run_slow_disks(
         let sizes: &[_] = if driver == Driver::Raft { &[3, 3, 5] } else { &[4] };
         let mut cluster = Cluster::draw_among(driver, sizes, &[1, 1, 3], seed, trace);
         (cluster.has_databases, cluster.is_idle) = (false, true);
-        let outcome = episodes(&mut cluster).await;
+        let is_lossy = cluster.rng.u8(..3) == 0;
+        let faults = LinkFaults::none().delay(FAST..=5 * FAST);
+        let faults = faults.loss(if is_lossy { 0.02 } else { 0.0 });
+        cluster.hub.set_faults(&faults).expect("the faults are valid");
+        let outcome = episodes(&mut cluster, is_lossy).await;
         cluster.end(outcome).await
     })
 }
 
-async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
+async fn episodes(cluster: &mut Cluster<'_>, is_lossy: bool) -> Checked {
     cluster.start_all(Program::Usual).await?;
+    let mut slowest = FAST;
     for _ in 0..EPISODES {
         // The next change meets a cluster that is healthy, or still slow.
         if cluster.running.len() < cluster.ids.len() || cluster.rng.bool() {
@@ -70,7 +76,9 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
         let times = draw_times(cluster);
         cluster.log(&format!("flushes take {times:?}"));
         times.iter().for_each(|(id, time)| cluster.disks[id].set_flush_time(*time));
-        adapt(cluster, times).await?;
+        let finite = times.values().copied().filter(|time| *time != HANGING).max();
+        let before = std::mem::replace(&mut slowest, finite.unwrap_or(FAST));
+        adapt(cluster, times, before, is_lossy).await?;
     }
     recover(cluster).await?;
     cluster.check_ledgers().await
@@ -98,13 +106,14 @@ async fn pause(cluster: &mut Cluster<'_>) -> Checked {
     sleep(Duration::from_millis(cluster.rng.u64(..10))).await;
     advance(Duration::from_millis(cluster.rng.u64(1000..20_000))).await;
     for _ in 0..100 {
-        let health = |id: &NodeId| cluster.running[id].replicator.health();
-        if let Some(health) = cluster.ids.iter().map(health).find(|it| *it != Health::Ready) {
-            return violation(format!("after a pause, a node is {health}"));
+        let mut nodes = cluster.running.values();
+        if let Some(slow) = nodes.find_map(|it| it.replicator.metrics().slow_disk) {
+            return violation(format!("after a pause, a node says that {slow}"));
         }
         sleep(Duration::from_millis(20)).await;
     }
     write.inspect(|write| write.abort());
+    cluster.until_ready().await?;
     check_elections(cluster, &before, 0, "a pause")
 }
 
@@ -131,7 +140,13 @@ fn draw_times(cluster: &mut Cluster<'_>) -> FlushTimes {
     ids.into_iter().map(time).collect()
 }
 
-async fn adapt(cluster: &mut Cluster<'_>, mut times: FlushTimes) -> Checked {
+/// `slowest_before` is the longest flush time before the change, which the nodes may remember.
+async fn adapt(
+    cluster: &mut Cluster<'_>,
+    mut times: FlushTimes,
+    slowest_before: Duration,
+    is_lossy: bool,
+) -> Checked {
     let before = terms(cluster);
     if !times.values().any(|it| *it == HANGING) && cluster.rng.u8(..3) == 0 {
         let any = cluster.any_running();
@@ -145,16 +160,20 @@ async fn adapt(cluster: &mut Cluster<'_>, mut times: FlushTimes) -> Checked {
     fastest.truncate(cluster.ids.len() - cluster.failures_tolerated());
     let pace = times[fastest.last().expect("a quorum has members")];
 
-    let within = PACES_TO_ADAPT * pace + 10 * OVERHEAD;
+    let within = PACES_TO_ADAPT * pace + 10 * (slowest_before + OVERHEAD);
     let took = write_for(cluster, &fastest, 20 * pace + 3 * OVERHEAD, pace, within).await?;
     cluster.log(&format!("at a pace of {pace:?}, writes wait up to {took:?} at first"));
-    check_elections(cluster, &before, 2 * cluster.ids.len() as u64, "a change of the disks")?;
+    let elections_max = 2 * cluster.ids.len() as u64;
+    check_elections(cluster, &before, elections_max, "a change of the disks")?;
 
     // A proposer stays while its disk is below the stall timeout, or not much slower than others.
     let is_even = times.values().all(|time| *time <= pace);
     let flush = if is_even { pace } else { (2 * pace).max(cluster.host.log.stall_timeout) };
     let flushes = match (cluster.driver, cluster.host.groups) {
+        (Driver::Raft, _) if is_lossy => 8,
         (Driver::Raft, _) => 4,
+        // A lost proposal costs a round.
+        _ if is_lossy => PACES_TO_ADAPT,
         (_, 1) => 8,
         // A flush for one group delays that for another.
         _ => 14,
@@ -162,16 +181,17 @@ async fn adapt(cluster: &mut Cluster<'_>, mut times: FlushTimes) -> Checked {
     let (before, within) = (terms(cluster), flushes * flush + OVERHEAD);
     let took = write_for(cluster, &fastest, 30 * pace + OVERHEAD, pace, within).await?;
     cluster.log(&format!("then up to {took:?}"));
-    check_elections(cluster, &before, 0, "an adapted cluster")?;
+    // Just below the stall timeout, the write that first exceeds it can come at any time.
+    let timeout = cluster.host.log.stall_timeout;
+    let may_stall = !is_even && times.values().any(|it| (timeout / 2..timeout).contains(it));
+    let elections_max = if may_stall { elections_max } else { 0 };
+    check_elections(cluster, &before, elections_max, "an adapted cluster")?;
 
-    for (id, time) in times {
-        let health = cluster.running[&id].replicator.health();
-        if id == fastest[0] && health != Health::Ready || time == HANGING && health == Health::Ready
-        {
-            return violation(format!("{id} flushes in {time:?}, and is {health}"));
-        }
+    let is_ready = |it: &Cluster<'_>, id| it.running[id].replicator.health() == Health::Ready;
+    if let Some((id, _)) = times.iter().find(|(id, it)| **it == HANGING && is_ready(cluster, id)) {
+        return violation(format!("the disk of {id} hangs, but it is ready"));
     }
-    Ok(())
+    cluster.until("the fastest node is never ready", |it| is_ready(it, &fastest[0])).await
 }
 
 /// Writes through `nodes` to all groups, about twice in each `pace`. Returns the longest wait.

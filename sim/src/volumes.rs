@@ -1,7 +1,8 @@
 //! Simulates whole nodes on volumes of a fixed size. All sizes are 1/512 of the defaults.
 //!
 //! 1. No acknowledged write is lost, and retained log stays unless it may be trimmed.
-//! 2. A node refuses writes before its state outgrows the volume, and still takes deletes.
+//! 2. A node refuses writes before its state outgrows the volumes of a quorum, and still takes
+//!    deletes.
 //! 3. Without other writers, no write to the disk fails for lack of space.
 //! 4. No peer and no backup makes a node refuse a write.
 //! 5. With ample space, the checkpoints have the same indexes as on a disk of unknown size.
@@ -116,6 +117,10 @@ fn run(
                 true => disk.get().set_volume(volume),
                 false => disk.get().set_capacity(Some(u64::MAX / 2)),
             }
+        }
+        if case == Case::GrowingState && cluster.ids.len() > 1 && seed / 8 % 2 == 1 {
+            cluster.record("single volumes that are enlarged");
+            cluster.disks[&cluster.ids[0]].set_volume(1 << 30);
         }
         cluster.record(case.name());
         cluster.log(&format!("the state has {state_bytes} bytes, and each volume {volume}"));

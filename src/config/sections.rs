@@ -315,8 +315,8 @@ pub struct LogConfig {
     ///
     /// Above this limit, the live records of the oldest segment are copied to the end of the log.
     pub pinned_bytes_max: u64,
-    /// How long a write and its flush may take before the node reports a stalled disk, which makes
-    /// clients switch to another node.
+    /// How long a write and its flush may take before the disk counts as slow. If another node is
+    /// faster, that one then gets the clients and the leadership.
     #[serde(with = "crate::duration")]
     pub stall_timeout: Duration,
 }

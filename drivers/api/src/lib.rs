@@ -26,10 +26,9 @@
 //!   accept a snapshot, the engine writes the reset in the turn in which it is notified. Otherwise
 //!   the host discards the snapshot. An engine that must keep later records, and whose log reaches
 //!   the snapshot, instead trims through its index and delivers the install in that turn.
-//! - **R6** A checkpoint carries the mark that was delivered with its index. The engine emits
-//!   [`Record::Trim`] after [`Input::Checkpointed`] or [`Engine::trim_log`], and never beyond
-//!   their limit, except under R5. The host trims only entries that the engine has given up with a
-//!   reset. Checkpoints at one index have the same [`Seal`] on all nodes.
+//! - **R6** A checkpoint carries the mark that was delivered with its index. Only the engine emits
+//!   [`Record::Trim`], after [`Input::Checkpointed`] or [`Engine::trim_log`] and never beyond
+//!   their limit, except under R5. Checkpoints at one index have the same [`Seal`] on all nodes.
 //! - **R7** When opened, the engine redelivers every batch decided after the checkpoint, with
 //!   `after = 0`. It never rewrites notes, because a torn rewrite would lose votes.
 //! - **R8** A frame leaves the pool of pending frames when its batch is delivered, not when it is

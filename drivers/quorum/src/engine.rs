@@ -142,7 +142,7 @@ impl Engine for QuorumEngine {
             Input::Admin { ticket, admin } => self.change_handler(out).on_admin(ticket, &admin),
             Input::Peer { node, alive } => self.on_liveness(node, alive, out),
             // The host holds back each message and delivery until its write is durable.
-            Input::Durable(_) => {}
+            Input::Durable(seq) => self.consensus.flush_time.on_durable(seq, view, out),
         }
         if may_lose_quorum || self.consensus.is_clock_paused() {
             self.consensus.pause_clock(self.catch_up.peers().lack_quorum(&self.view), now);
@@ -186,7 +186,7 @@ impl Engine for QuorumEngine {
         if !self.absent.is_empty() && self.absent.contains(self.view.proposer_of(0)) {
             self.consensus.shorten_first_wait(absent::ABSENT_PROPOSER_WAIT, out);
         } else {
-            self.consensus.restore_first_wait(out);
+            self.consensus.restore_first_wait(now, out);
         }
         self.run_consensus(out, |consensus| consensus.release_withheld());
         self.reads.answer(&self.view, out);
@@ -195,9 +195,10 @@ impl Engine for QuorumEngine {
         if self.consensus.wants_value() {
             self.run_consensus(out, |consensus| consensus.propose_own());
             if !self.consensus.is_empty_timer_set() && self.may_propose() {
-                self.consensus.set_empty_timer(out);
+                self.consensus.set_empty_timer(now, out);
             }
         }
+        self.consensus.flush_time.on_issued(self.gate.seq(), now);
         if let Some(fault) = self.fault.clone() {
             (out.fault, out.has_diverged) = (Some(fault), self.history_check.has_failed());
         }
@@ -369,6 +370,14 @@ impl QuorumEngine {
             }
             PeerMessage::Probe { height, round, asks } => {
                 self.consensus.on_probe(from, (height, round, asks), view, out);
+            }
+            PeerMessage::Flushing { height, value } => {
+                self.wakeup.on_wake(height, view);
+                self.consensus.announce(from, value, view.now);
+            }
+            PeerMessage::Flushed { time } => {
+                let is_alive = |node| self.catch_up.peers().is_alive(node);
+                self.consensus.flush_time.on_report(from, time, view, is_alive);
             }
             PeerMessage::Compare => self.catch_up.on_compare(from, view, log, out),
             PeerMessage::Attestation { index, signature } => {

@@ -19,6 +19,8 @@ pub fn said(chain: &ChainId, message: &Message) -> Option<Message> {
             message::consensus(chain, &consensus_message.encode(), block)
         }
         PeerMessage::Status { height, asks } => message::status(chain, height, asks),
+        PeerMessage::Flushing { height, value } => message::flushing(chain, height, &value),
+        PeerMessage::Flushed { time } => message::flushed(chain, time),
         PeerMessage::Wake { height } => message::wake(chain, height),
         PeerMessage::Ask { from } => message::ask(chain, from),
         PeerMessage::Heights(heights) => {

@@ -8,6 +8,7 @@
 //! hints that prompt a node to ask.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_certificate::{
@@ -40,6 +41,8 @@ const ATTESTATION: u8 = 12;
 const TIME: u8 = 13;
 const PROBE: u8 = 14;
 const DELIVERY: u8 = 15;
+const FLUSHING: u8 = 16;
+const FLUSHED: u8 = 17;
 
 /// The height that a node asks for to get a snapshot. Every log begins after it.
 pub(crate) const SNAPSHOT: u64 = 0;
@@ -82,6 +85,10 @@ pub(crate) enum PeerMessage {
     Time { log_time: u64, asks: bool },
     /// Asks a proposer about an announced batch. The reply travels behind that batch.
     Probe { height: u64, round: u32, asks: bool },
+    /// The sender has built this batch, and proposes it once its slow disk has stored it.
+    Flushing { height: u64, value: ValueId },
+    /// How long the sender's last flush has taken.
+    Flushed { time: Duration },
     /// A change proposal, with approvals by validators of `epoch`.
     Approvals { epoch: u64, change_proposal: Bytes, approvals: Vec<(u64, Signature)> },
 }
@@ -264,6 +271,18 @@ pub(crate) fn probe(chain: &ChainId, height: u64, round: u32, asks: bool) -> Mes
     plain(to)
 }
 
+pub(crate) fn flushing(chain: &ChainId, height: u64, value: &ValueId) -> Message {
+    let mut to = begin(chain, FLUSHING);
+    to.u64(height).raw(value);
+    plain(to)
+}
+
+pub(crate) fn flushed(chain: &ChainId, time: Duration) -> Message {
+    let mut to = begin(chain, FLUSHED);
+    to.u32(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
+    plain(to)
+}
+
 pub(crate) fn delivery(chain: &ChainId, first: u64, step: Delivery) -> Message {
     let mut to = begin(chain, DELIVERY);
     to.u64(first).u8(step as u8);
@@ -322,6 +341,8 @@ impl PeerMessage {
                 Self::Consensus(Box::new(consensus_message), block)
             }
             STATUS => Self::Status { height: from.u64()?, asks: from.bool()? },
+            FLUSHING => Self::Flushing { height: from.u64()?, value: from.array()? },
+            FLUSHED => Self::Flushed { time: Duration::from_millis(from.u32()?.into()) },
             WAKE => Self::Wake { height: from.u64()? },
             ASK => Self::Ask { from: from.u64()? },
             HEIGHTS => {

@@ -33,4 +33,4 @@ pub(crate) use self::journal::round_trip_note;
 pub(crate) use self::journal::{Journal, commitment_of};
 pub(crate) use self::message::{ConsensusMessage, Proposed};
 pub(crate) use self::params::HeightParams;
-pub(crate) use self::timers::{propose_timer, step_timers};
+pub(crate) use self::timers::{Step, propose_timer, step_of, step_timers};

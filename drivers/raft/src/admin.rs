@@ -191,7 +191,9 @@ impl AdminRequests {
         };
         self.waiting.retain(|(ticket, goal)| {
             let outcome = match goal {
-                Goal::Leader(goal) => goal.outcome(leader, core.term(), timeout_ticks),
+                Goal::Leader(goal) => {
+                    goal.outcome(leader, core.term(), timeout_ticks + core.transfer_flush_ticks())
+                }
                 Goal::Members(goal) => member_change_outcome(core, goal, confirmation, leader),
             };
             let is_pending = outcome.is_none();

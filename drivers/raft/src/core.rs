@@ -8,7 +8,7 @@
 //! 1. A leader sends appends before they are durable locally. It counts itself towards the majority
 //!    only once they are (Ongaro's thesis, 10.2.1).
 //! 2. Every message waits until its term and vote are durable. Votes and acknowledgements wait for
-//!    all earlier writes.
+//!    all earlier writes. Heartbeats wait for nothing else, so a slow disk does not silence a node.
 //! 3. Entries are written before the state record that marks them committed.
 //! 4. The core campaigns only when all its writes are durable, because a sole voter would win
 //!    immediately.
@@ -94,8 +94,8 @@ pub(crate) struct Core {
     read_requests: u64,
     /// The index at which this node was removed from the group, once known.
     removed_at: Option<Index>,
-    /// Whether this node stepped down because its disk stalled, and the disk has not recovered.
-    stepped_down_for_disk: bool,
+    /// For how many ticks this leader has been handing over.
+    transfer_ticks: usize,
     /// Whether the host has lost its state, and waits for a snapshot.
     is_state_lost: bool,
     /// For how many more ticks the log may grow although the state is lost, because the leader
@@ -202,7 +202,7 @@ impl Core {
         store.append(entries);
         let mut raw = raw_node(id, timing, config.append_bytes_max, base, store)?;
         Ok(Self {
-            election_timer: ElectionTimer::new(timing.election_ticks, seed, &mut raw.raft),
+            election_timer: ElectionTimer::new(timing, seed, &mut raw.raft),
             raw,
             config: config.clone(),
             timing,
@@ -219,8 +219,8 @@ impl Core {
             log_first: first,
             read_requests: 0,
             removed_at: None,
-            stepped_down_for_disk: false,
             flow: progress::Flow::default(),
+            transfer_ticks: 0,
             is_state_lost: false,
             postponed_ticks: 0,
             successor: None,
@@ -302,10 +302,6 @@ impl Core {
         self.raw.raft.lead_transferee
     }
 
-    pub(crate) const fn stepped_down_for_disk(&self) -> bool {
-        self.stepped_down_for_disk
-    }
-
     /// Returns whether the log may hold an unapplied membership change.
     pub(crate) fn change_is_pending(&self) -> bool {
         self.raw.raft.has_pending_conf()
@@ -380,6 +376,7 @@ fn raw_node(
     let config = Config {
         id,
         election_tick: timing.election_ticks,
+        max_election_tick: election_timer::ticks_bound(timing),
         heartbeat_tick: timing.heartbeat_ticks,
         applied,
         max_size_per_msg: append_bytes_max as u64,

@@ -154,7 +154,7 @@ impl RaftEngine {
         for voter in self.admin.tick_removal(core) {
             self.hellos.query(core, voter, out);
         }
-        core.tick(self.now, out);
+        core.tick(out);
         if let Some(joining) = self.admin.tick(self.timing, out) {
             self.hellos.query(core, joining, out);
         }

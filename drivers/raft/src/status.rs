@@ -91,13 +91,6 @@ fn reason(core: &Core, peers: &Peers, now: Now) -> Option<String> {
     if core.leader().is_some() {
         return None;
     }
-    if core.stepped_down_for_disk() {
-        return Some(format!(
-            "this node stepped down because a log write has been pending for more than \
-             {:?}; it will not campaign until the disk recovers",
-            2 * election_timeout
-        ));
-    }
     if !core.is_voter() {
         return Some(
             "no leader is known; this node does not vote, and waits for a leader to contact it"

@@ -1,7 +1,7 @@
-//! Decides when a leader with a full or stalled disk steps down, because it would block writes.
+//! Decides when a leader that is unfit steps down: its disk is full, damaged or hanging.
 //!
-//! If the disks of all nodes are full or stalled, constant elections would block reads too. A node
-//! therefore stays leader longer each time it is elected again.
+//! If all nodes are unfit, constant elections would block reads too. A node therefore stays leader
+//! longer each time it is elected again.
 
 use std::time::Duration;
 

@@ -131,18 +131,21 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Reports whether the node's disk is stalled. A leader then steps down, also an idle one.
+    /// Reports whether the disk makes this node unfit to lead. Then even an idle leader steps down.
     #[doc(hidden)]
     pub const fn storage_stalled(&mut self, is_stalled: bool) {
         self.admin.is_disk_stalled = is_stalled;
     }
 
-    /// Transfers the leadership, if this node has it and `to` can take over without delay.
+    /// Transfers the leadership, if this node has it and `to` can take over without delay. Returns
+    /// whether it has begun that.
     #[doc(hidden)]
-    pub fn pass_leadership(&mut self, to: NodeId) {
-        if self.status.leads_others() && self.status.is_ready_successor(to) {
+    pub fn pass_leadership(&mut self, to: NodeId) -> bool {
+        let passes = self.status.leads_others() && self.status.is_ready_successor(to);
+        if passes {
             self.input(Administration::internal(Admin::Transfer(to)));
         }
+        passes
     }
 
     /// Reports the result of a fetch.

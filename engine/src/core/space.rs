@@ -50,6 +50,12 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
+    /// Sets whether a leader with a full disk keeps leading, because no other would do better. By
+    /// default it steps down.
+    pub const fn lead_while_full(&mut self, leads: bool) {
+        self.admin.leads_while_full = leads;
+    }
+
     /// Sets whether a full disk still accepts the frames of sessions, and those that the state
     /// machine calls [essential](quorate_replicator::StateMachine::is_essential).
     pub const fn allow_essential_frames(&mut self, is_allowed: bool) {

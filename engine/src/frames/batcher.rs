@@ -202,13 +202,17 @@ impl Batcher {
         state: &GroupState,
         clock: &GroupClock,
     ) {
-        let copies_wait =
-            pool.oldest_copy_at().is_some_and(|since| now >= since + COPIES_WAIT_AFTER);
+        let has_frames =
+            pool.has_idle() || pool.oldest_forward().is_some() || pool.oldest_copy_at().is_some();
+        let is_late = clock.overdue_after(state, Duration::ZERO, now) == Some(Duration::ZERO);
+        pool.patience.set_waiting(has_frames || is_late, now);
+        let copies_wait = copies_due_at(pool).is_some_and(|at| now >= at);
         // Otherwise a proposer could censor callers with short timeouts forever.
         if pool.take_left_out() {
             engine.step(now, Input::Waiting);
         }
-        let is_overdue = clock.overdue_after(state, now) == Some(Duration::ZERO);
+        let is_overdue =
+            is_late && clock.overdue_after(state, pool.patience.get(), now) == Some(Duration::ZERO);
         if !pool.has_idle() && !copies_wait && !is_overdue {
             self.waiting_since = None;
             return;
@@ -244,14 +248,20 @@ impl Batcher {
         }
         // The clock may have been set at the end of this turn. If that made a deadline overdue,
         // wake up after a short delay.
-        let overdue = clock.overdue_after(state, now).map(|after| now + after.max(WAITING_AFTER));
-        let copies = pool.oldest_copy_at().map(|since| since + COPIES_WAIT_AFTER);
-        sooner(due, sooner(overdue, copies))
+        let overdue = clock
+            .overdue_after(state, pool.patience.get(), now)
+            .map(|after| now + after.max(WAITING_AFTER));
+        sooner(due, sooner(overdue, copies_due_at(pool)))
     }
 
     pub(crate) fn shrink(&mut self) {
         self.encoder = BatchEncoder::default();
     }
+}
+
+/// Returns when the oldest copy has waited so long that the core notifies the engine.
+fn copies_due_at(pool: &Pool) -> Option<Now> {
+    Some(pool.oldest_copy_at()? + COPIES_WAIT_AFTER.max(pool.patience.get()))
 }
 
 /// Takes the frames of the next batch, without repeats, and drops those that have become harmful.

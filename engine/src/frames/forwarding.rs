@@ -77,6 +77,8 @@ pub(crate) struct Forwarder {
     copies_after: Duration,
     /// The index that this node applies next.
     pub(crate) next_index: Index,
+    /// When the oldest forward was last decided.
+    moved_at: Now,
     outgoing: Outgoing,
     incoming: Incoming,
     encoder: BatchEncoder,
@@ -89,6 +91,7 @@ impl Forwarder {
             is_enabled: config.forward,
             copies_after: config.witness_after,
             next_index: 0,
+            moved_at: Now::ZERO,
             outgoing: Outgoing::new(seed),
             incoming: Incoming::default(),
             encoder: BatchEncoder::default(),
@@ -132,7 +135,11 @@ impl Forwarder {
         }
         // With fewer bytes outstanding, a retransmission may be due already.
         self.outgoing.set_bytes(pool.forwarded_bytes(), pool.share.rivals.groups);
+        self.outgoing.patience = pool.patience.get();
         let has_moved = pool.take_moved();
+        if has_moved {
+            self.moved_at = now;
+        }
         let is_stuck = self.outgoing.is_stuck(pool.oldest_forward(), has_moved, now);
         if is_stuck || self.outgoing.to().first() != to.first() {
             pool.take_back();
@@ -164,10 +171,11 @@ impl Forwarder {
         // The proposer serves its groups in turn. Reports would let validators take it for a
         // censor.
         let is_excused = pool.share.rivals.groups > 0 && self.outgoing.is_in_time(now);
-        self.outgoing.take_report(now)
+        let is_late = self.outgoing.take_report(now)
             || is_stuck
             || probe.is_some() && !is_excused
-            || copy_stream.is_some()
+            || copy_stream.is_some();
+        is_late && now >= self.moved_at + self.outgoing.patience
     }
 
     fn fill_window(&mut self, now: Now, pool: &mut Pool, sends: &mut Vec<Sent>) {
@@ -227,7 +235,8 @@ impl Forwarder {
         if !self.outgoing.is_open(refused.stream) || !self.outgoing.to().contains(&from) {
             return;
         }
-        // Callers do not learn of a full disk, because a leader whose disk is full steps down.
+        // Callers do not learn of a full disk, because a full leader steps down if another node
+        // can do better. Otherwise the disk soon has room, or this node refuses new frames itself.
         if let Refusal::Overloaded(resource, limit) = refused.why
             && let Some(number) = self.outgoing.fresh(refused.number)
         {

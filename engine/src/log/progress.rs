@@ -99,11 +99,6 @@ impl LogProgress {
         self.installing = Some((index, mark));
     }
 
-    /// Returns whether the log is reset to a snapshot that is not installed yet.
-    pub(crate) const fn is_reset(&self) -> bool {
-        self.reset_to.is_some()
-    }
-
     pub(crate) const fn is_installing(&self) -> bool {
         self.installing.is_some()
     }

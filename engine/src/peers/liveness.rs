@@ -42,10 +42,15 @@ impl Liveness {
         !std::mem::replace(alive, true)
     }
 
+    /// Returns whether `node` is considered alive.
+    pub fn is_alive(&self, node: NodeId) -> bool {
+        self.heard.get(&node).is_some_and(|(_, alive)| *alive)
+    }
+
     /// Returns whether a hint that `node` has died should reach the groups, and counts it if so.
     #[doc(hidden)]
     pub fn admits_hint(&mut self, node: NodeId, now: Now) -> bool {
-        let admits = self.heard.get(&node).is_some_and(|(_, alive)| *alive)
+        let admits = self.is_alive(node)
             && self.hinted_at.get(&node).is_none_or(|at| now >= *at + HINT_INTERVAL);
         self.hinted_at.extend(admits.then_some((node, now)));
         admits
@@ -56,9 +61,12 @@ impl Liveness {
         if now < self.heartbeat_at {
             return (false, Vec::new());
         }
+        // A process that does not run hears nothing, and its peers may have been paused with it.
+        let paused = Some(now - self.heartbeat_at).filter(|late| *late >= HEARTBEAT_INTERVAL);
         self.heartbeat_at = now + HEARTBEAT_INTERVAL;
         let mut gone = Vec::new();
         for (node, (at, alive)) in &mut self.heard {
+            *at = now.min(*at + paused.unwrap_or_default());
             if *alive && now >= *at + PEER_TIMEOUT {
                 *alive = false;
                 gone.push(*node);
@@ -91,6 +99,15 @@ mod tests {
     }
 
     #[test]
+    fn own_pause_is_no_silence_of_a_peer() {
+        let (node, ms) = (NodeId::new(2), Duration::from_millis);
+        let mut liveness = Liveness::new(ms(0));
+        liveness.heard(node, ms(0));
+        let gone_at = (60_000..).step_by(200).find(|at| liveness.tick(ms(*at)).1 == [node]);
+        assert_eq!(gone_at, Some(61_000));
+    }
+
+    #[test]
     fn each_liveness_change_is_reported_once() {
         let (node, ms) = (NodeId::new(2), Duration::from_millis);
         let mut liveness = Liveness::new(ms(0));
@@ -98,6 +115,7 @@ mod tests {
         assert!(!liveness.heard(node, ms(10)));
         assert_eq!(liveness.tick(ms(10)), (true, vec![]));
         assert_eq!(liveness.tick(ms(20)), (false, vec![]));
+        (210..1010).step_by(200).for_each(|at| assert_eq!(liveness.tick(ms(at)), (true, vec![])));
         assert_eq!(liveness.tick(ms(1010)), (true, vec![node]));
         assert_eq!(liveness.tick(ms(1210)), (true, vec![]));
         assert!(liveness.heard(node, ms(1300)));

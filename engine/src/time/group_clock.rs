@@ -115,12 +115,19 @@ impl GroupClock {
         self.clock.set_running(is_running, now);
     }
 
-    /// Returns the time until a batch is overdue on every correct clock, if the engine manages the
-    /// clock. Without an elected leader, nothing else would detect that the proposer missed it.
-    pub(crate) fn overdue_after(&self, state: &GroupState, now: Now) -> Option<Duration> {
+    /// Returns the time until a batch is overdue by `grace` on every correct clock, if the engine
+    /// manages the clock. Without an elected leader, nothing else would detect that the proposer
+    /// missed it.
+    pub(crate) fn overdue_after(
+        &self,
+        state: &GroupState,
+        grace: Duration,
+        now: Now,
+    ) -> Option<Duration> {
         // The proposer may have been running for longer than this node.
         let due = self.is_managed.then(|| batch_due(state, Duration::MAX)).flatten()?;
-        Some(Duration::from_millis(due.as_ms().saturating_sub(self.oldest_correct(now).as_ms())))
+        let reached = before(self.oldest_correct(now), grace);
+        Some(Duration::from_millis(due.as_ms().saturating_sub(reached.as_ms())))
     }
 
     /// Judges the timestamp of an otherwise valid candidate.

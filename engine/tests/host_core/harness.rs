@@ -389,7 +389,7 @@ impl Harness {
             match write.record {
                 Record::Put(entry) => self.entries.push(entry),
                 Record::Trim { below } => {
-                    self.first = self.first.max(below);
+                    self.first = below;
                     self.entries.retain(|entry| entry.index >= below);
                 }
                 Record::Reset { index } => {

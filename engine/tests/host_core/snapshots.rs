@@ -1,8 +1,7 @@
 //! Installation of snapshots.
 
-use quorate_engine::{Fetched, SubscriptionEndReason, Urgency};
+use quorate_engine::{Fetched, SubscriptionEndReason};
 use quorate_replicator::{Cursor, Frame, Scope};
-use quorate_storage::Record;
 
 use crate::harness::*;
 use crate::scripted::*;
@@ -35,28 +34,6 @@ fn snapshot_is_kept_from_log_reset_until_install() {
     assert_eq!(harness.discarded, []);
     harness.install(&snapshot).unwrap();
     assert_eq!(harness.core.status().applied, snapshot.index);
-}
-
-/// On a full disk, the reset waits behind entries that fit only after that trim.
-#[test]
-fn host_trims_the_log_that_a_pending_reset_gives_up() {
-    for is_same_turn in [false, true] {
-        let (snapshot, mut config) = (snapshot("a line"), config());
-        config.checkpoint.log_bytes = 1;
-        let (script, mut harness) = open_with(config);
-        harness.propose(Frame::open_session(session(2), shard()), LONG);
-        let opened = script.take(&mut harness);
-        script.deliver(&mut harness, opened);
-        harness.store();
-        script.with(|script| script.accepts_snapshots = true);
-        if !is_same_turn {
-            harness.staged(&snapshot);
-        }
-        harness.core.make_room(Urgency::Usual, 1);
-        harness.staged(&snapshot);
-        let records = Vec::from_iter(harness.pending.iter().map(|write| write.record.clone()));
-        assert_eq!(records, [Record::Reset { index: snapshot.index }, Record::Trim { below: 2 }]);
-    }
 }
 
 /// The node's other groups must keep running.

@@ -33,6 +33,7 @@ impl Rounds {
             Command::Group(group, command) => {
                 self.schedule.wake(group);
                 match command {
+                    ForGroup::Durable(seq) => self.disk_speed.durable(group, seq),
                     ForGroup::JobFinished(_) => {
                         self.shared.status_cache().jobs.remove(&group);
                     }
@@ -90,6 +91,8 @@ impl Rounds {
                 let _ = responder.send(cuts.map(|cuts| (cuts, torn)));
             }
             Command::PeerGone(node) => self.peer_gone(now, node),
+            Command::PeerFlushes(node, time) => self.disk_speed.reported(node, time),
+            Command::PeerRoom(node, shortage) => self.shortages.reported(node, shortage, now),
             Command::LogFailed(cause) => self.fail_all(&cause),
             Command::MaintainLog(unreadable) => self.drop_unreadable(now, unreadable),
             Command::FetchDamaged(group, fetch) => self.postpone_fetch(now, group, fetch),

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Rounds;
+use crate::room::Shortage;
 use crate::workers::CheckpointWork;
 
 impl Rounds {
@@ -11,29 +12,49 @@ impl Rounds {
     /// backlog.
     pub(super) fn check_disk_space(&mut self, now: Duration) {
         let is_log_full = self.backlog.is_disk_full() || self.files.log.is_full();
-        if self.room.as_ref().is_some_and(|room| room.is_due(now) || is_log_full && !self.full) {
+        let was_roomy = self.shortages.own == Shortage::None;
+        if self.room.as_ref().is_some_and(|room| room.is_due(now) || is_log_full && was_roomy) {
             self.share_out_disk(now, is_log_full);
         }
         let is_refusing = self.room.as_ref().is_some_and(|room| room.is_refusing());
-        let full = is_log_full || is_refusing;
-        if full || self.full {
-            let lacks_descriptors =
-                is_log_full && !is_refusing && self.files.log.lacks_descriptors();
-            let awaits_checkpoint = !lacks_descriptors
-                && self.room.as_ref().is_some_and(|room| room.actions.checkpoints_suffice);
-            let mut status_cache = self.shared.status_cache();
-            status_cache.awaits_checkpoint = awaits_checkpoint;
-            (status_cache.full, status_cache.lacks_descriptors) = (full, lacks_descriptors);
-        }
-        if full != self.full {
-            self.full = full;
-            self.schedule.wake_all();
-            for slot in &mut self.groups {
-                slot.core.storage_full(full, &mut slot.effects);
-            }
+        if self.shortages.refresh(now) || is_log_full || is_refusing || self.full {
+            self.check_shortage(is_log_full, is_refusing);
         }
         if let Err(cause) = self.write() {
             self.fail_all(&cause);
+        }
+    }
+
+    /// Reports a shortage of this node to its peers, and one of the node or its quorum to the cores.
+    #[cold]
+    fn check_shortage(&mut self, is_log_full: bool, is_refusing: bool) {
+        let lacks_descriptors = is_log_full && !is_refusing && self.files.log.lacks_descriptors();
+        let is_passing = self.room.as_ref().is_some_and(|room| room.actions.checkpoints_suffice);
+        let own = match is_log_full || is_refusing {
+            false => Shortage::None,
+            true if is_passing && !lacks_descriptors => Shortage::Passing,
+            true => Shortage::Lasting,
+        };
+        if std::mem::replace(&mut self.shortages.own, own) != own {
+            self.network.iter().for_each(|network| network.broadcast(&own.encode()));
+        }
+        let mut status_cache = self.shared.status_cache();
+        let of_quorum = self.shortages.of_quorum(self.node, status_cache.first_group());
+        let shortage = of_quorum.map_or(own, |(shortage, _)| shortage.max(own));
+        let full = shortage != Shortage::None;
+        status_cache.awaits_checkpoint = shortage == Shortage::Passing;
+        (status_cache.full, status_cache.lacks_descriptors) = (full, lacks_descriptors);
+        status_cache.metrics.full_voter = of_quorum.map(|(_, peer)| peer);
+        drop(status_cache);
+        // Another leader would wait for its checkpoint, too, or have the same quorum.
+        let leads_on = own != Shortage::Lasting || of_quorum.is_some();
+        if (full, leads_on) != (self.full, self.leads_while_full) {
+            (self.full, self.leads_while_full) = (full, leads_on);
+            self.schedule.wake_all();
+            for slot in &mut self.groups {
+                slot.core.storage_full(full, &mut slot.effects);
+                slot.core.lead_while_full(leads_on);
+            }
         }
     }
 

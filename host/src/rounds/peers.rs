@@ -1,4 +1,4 @@
-//! The step of a round that concerns the other nodes: their liveness, and who should lead.
+//! The step of a round that concerns the other nodes: their liveness and their addresses.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use quorate_replicator::NodeId;
 use super::Rounds;
 use crate::overflow::Congestion;
 use crate::peer_reports::Report;
+use crate::room::Shortage;
 
 impl Rounds {
     /// Notifies the cores if the process was frozen, before any of them reads its clock.
@@ -32,14 +33,14 @@ impl Rounds {
             }
         }
         if network.wake_at() <= now {
-            let (stopped, is_stalled) = {
-                let status_cache = self.shared.status_cache();
-                (status_cache.stopped_groups(), status_cache.is_stalled())
-            };
-            for gone in network.tick(now, stopped) {
+            let stopped = self.shared.status_cache().stopped_groups();
+            let shortage = Some(self.shortages.own).filter(|it| *it != Shortage::None);
+            let reports =
+                self.disk_speed.report().into_iter().chain(shortage.map(Shortage::encode));
+            for gone in network.tick(now, stopped, reports) {
                 self.report_peer(gone, Report::Alive(false));
             }
-            self.move_leaders(now, is_stalled);
+            self.gather_leaders(now);
         }
         for (group, node, report) in self.peer_reports.take(now) {
             self.pass_report(group, node, report);
@@ -74,24 +75,6 @@ impl Rounds {
         match report {
             Report::Alive(alive) => core.input(Input::Peer { node, alive }),
             Report::Gone => core.peer_gone(node),
-        }
-    }
-
-    /// Gives up the leadership when the disk stalls, or a checkpoint is damaged. Also transfers
-    /// groups to the leader of the first group, if leaders are kept together.
-    fn move_leaders(&mut self, now: Duration, is_stalled: bool) {
-        let unfit = match is_stalled {
-            true => (0..self.groups.len()).collect(),
-            false => self.shared.status_cache().damaged.clone(),
-        };
-        for group in unfit.symmetric_difference(&self.unfit_to_lead) {
-            self.groups[*group].core.storage_stalled(unfit.contains(group));
-            self.schedule.wake(*group);
-        }
-        self.unfit_to_lead = unfit;
-        for (group, to) in self.leaders.iter_mut().flat_map(|leaders| leaders.take_due(now)) {
-            self.groups[group].core.pass_leadership(to);
-            self.schedule.wake(group);
         }
     }
 

@@ -89,6 +89,10 @@ impl Disk for Fenced {
         self.disk.free_bytes()
     }
 
+    fn simulated_flush_time(&self) -> Option<Duration> {
+        self.disk.simulated_flush_time()
+    }
+
     fn pause(&self, duration: Duration) {
         self.disk.pause(duration);
     }

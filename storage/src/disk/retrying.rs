@@ -106,6 +106,10 @@ impl Disk for Retrying {
         self.0.free_bytes()
     }
 
+    fn simulated_flush_time(&self) -> Option<Duration> {
+        self.0.simulated_flush_time()
+    }
+
     fn pause(&self, duration: Duration) {
         self.0.pause(duration);
     }

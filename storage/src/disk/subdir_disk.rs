@@ -58,6 +58,10 @@ impl Disk for SubdirDisk {
         self.disk.free_bytes()
     }
 
+    fn simulated_flush_time(&self) -> Option<Duration> {
+        self.disk.simulated_flush_time()
+    }
+
     fn pause(&self, duration: Duration) {
         self.disk.pause(duration);
     }

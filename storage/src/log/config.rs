@@ -28,8 +28,7 @@ pub struct LogConfig {
     pub pinned_bytes_max: u64,
     /// The queue size at which a [`LogThread`](super::LogThread) is overloaded. Defaults to 64 MiB.
     pub queue_bytes_max: usize,
-    /// How long a write and its flush may take before the disk counts as
-    /// [stalled](super::StallDetector). Defaults to 1 s.
+    /// How long a write and its flush may take before the disk counts as slow. Defaults to 1 s.
     pub stall_timeout: Duration,
     /// How often a [`LogThread`](super::LogThread) frees what is unused. It is longer than the
     /// usual time between two checkpoints.

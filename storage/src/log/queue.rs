@@ -6,10 +6,10 @@
 //!                  +------note-------+  pending bytes and remaining space
 //! ```
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::format::record_bytes;
-use super::{Log, LogError, has_trim, room_for};
+use super::{Log, LogError, Pending, has_trim, room_for};
 use crate::{Group, Index, Record, Seq};
 
 /// Writes of a group that were submitted together.
@@ -62,7 +62,7 @@ impl LogQueue {
     ///
     /// - [`LogError::Overloaded`] if too many bytes are waiting.
     /// - [`LogError::Full`] if the disk is full, and these or earlier writes of the group do not
-    ///   fit. Submissions with a trim are exempt.
+    ///   fit. Submissions with a trim or a reset are exempt.
     /// - [`LogError::TooLarge`] if a record is too large for a segment.
     pub fn submit(
         &mut self,
@@ -81,7 +81,7 @@ impl LogQueue {
         let needed = || room_for(waiting + bytes, &writes, self.segment_bytes);
         let lacks_room = || self.room.is_some_and(|room| needed() > room);
         // New writes of a blocked group could only wait, unless they free space with a trim.
-        let makes_room = has_trim(&writes);
+        let makes_room = has_trim(&writes) || writes.iter().any(is_reset);
         if !makes_room && (self.blocked.contains(&group) || lacks_room()) {
             return Err(LogError::Full);
         }
@@ -158,6 +158,7 @@ impl LogFeed {
         log.check()?;
         // Write trims first: their submissions may not fit until segments are released.
         if log.spares.ready().1 && log.in_flight.is_none() {
+            self.advance_resets(log);
             log.release_segments(self.trims(log))?;
         }
         let mut blocked: Vec<Batch> = Vec::new();
@@ -181,21 +182,52 @@ impl LogFeed {
         Ok(self.batches.is_empty())
     }
 
-    /// Returns the waiting trim of each group. A trim may overtake any record, except a reset whose
-    /// index it passes: after a crash, the group would have neither its entries nor the snapshot
-    /// that replaces them.
+    /// Moves each waiting reset to the front of the log, and drops the records that it replaces.
+    ///
+    /// Those may never fit: an engine neither applies nor trims the log that it has given up. The
+    /// reset shares its block with the group's last state, so a crash keeps both or neither.
+    fn advance_resets(&mut self, log: &mut Log) {
+        let pending = log.pending.iter().map(|pending| (pending.group, pending.rest()));
+        let taken = self.batches.iter().map(|(group, writes)| (*group, &writes[..]));
+        let with_reset = pending.chain(taken).filter(|(_, writes)| writes.iter().any(is_reset));
+        let groups = BTreeSet::from_iter(with_reset.map(|(group, _)| group));
+        log.spares.lend(!groups.is_empty());
+        let mut room = log.config.block_bytes_max.min(log.record_bytes_max());
+        for group in groups {
+            let pending = log.pending.iter().filter(|it| it.group == group).map(Pending::rest);
+            let taken = self.batches.iter().filter(|it| it.0 == group).map(|it| &it.1[..]);
+            let (pending_bytes, mut writes) =
+                (pending.clone().map(bytes_of).sum::<usize>(), Vec::new());
+            pending.chain(taken).for_each(|more| writes.extend_from_slice(more));
+            let later = writes.split_off(writes.iter().rposition(is_reset).map_or(0, |at| at + 1));
+            let Some(reset @ (.., Record::Reset { index })) = writes.pop() else { continue };
+            let state = writes.into_iter().rfind(|it| matches!(it.2, Record::State(_)));
+            let writes = Vec::from_iter(state.into_iter().chain([reset]));
+            let Some(left) = room.checked_sub(bytes_of(&writes)) else { break };
+            room = left;
+            log.pending.retain(|pending| pending.group != group);
+            log.pending_bytes = log.pending_bytes - pending_bytes + bytes_of(&writes);
+            log.pending.push_front(Pending { group, writes, done: 0 });
+            log.ends.insert(group, index + 1);
+            self.batches.retain(|(other, _)| *other != group);
+            self.batches.extend((!later.is_empty()).then_some((group, later)));
+        }
+    }
+
+    /// Returns the waiting trim of each group. A trim may overtake any record except a reset: after
+    /// a crash, the group would have neither its entries nor the snapshot that replaces them.
     fn trims(&self, log: &Log) -> BTreeMap<Group, Index> {
         let pending = log.pending.iter().map(|pending| (pending.group, pending.rest()));
         let taken = self.batches.iter().map(|(group, writes)| (*group, &writes[..]));
-        let (mut trims, mut resets) = (BTreeMap::new(), BTreeMap::new());
+        let (mut trims, mut resets) = (BTreeMap::new(), BTreeSet::new());
         for (group, writes) in pending.chain(taken) {
             for (_, _, record) in writes {
                 match *record {
-                    Record::Trim { below } if resets.get(&group).is_none_or(|at| below <= *at) => {
+                    Record::Trim { below } if !resets.contains(&group) => {
                         trims.insert(group, below);
                     }
-                    Record::Reset { index } => {
-                        resets.entry(group).or_insert(index);
+                    Record::Reset { .. } => {
+                        resets.insert(group);
                     }
                     _ => {}
                 }
@@ -215,6 +247,14 @@ impl LogFeed {
     }
 }
 
+const fn is_reset((.., record): &(Seq, bool, Record)) -> bool {
+    matches!(record, Record::Reset { .. })
+}
+
+fn bytes_of(writes: &[(Seq, bool, Record)]) -> usize {
+    writes.iter().map(|(.., record)| record_bytes(record)).sum()
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -222,7 +262,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{Body, Entry, Health, LogConfig, LogMode, MemoryDisk, Opening, SimDisk, Tag};
+    use crate::log::Item;
+    use crate::{
+        Body, Entry, Health, LogConfig, LogLimit, LogMode, MemoryDisk, Opening, SimDisk, Tag,
+    };
 
     /// Returns `count` writes of `bytes` bytes each that request no flush.
     fn writes(count: u64, bytes: usize) -> Vec<(Seq, bool, Record)> {
@@ -417,16 +460,47 @@ mod tests {
     }
 
     #[test]
-    fn trim_overtakes_a_reset_only_if_it_needs_no_snapshot() {
-        for (below, first) in [(21, 1), (9, 9)] {
+    fn trim_does_not_overtake_a_reset() {
+        // After a crash, the group would have neither its entries nor the snapshot.
+        let group = Group::new(1);
+        let mut full = Full::new(group);
+        while full.log.commit_items(&[(group, Item::Renew { index: 9 })]).unwrap() {}
+        let records = [Record::Reset { index: 20 }, Record::Trim { below: 21 }];
+        let writes = (9..).zip(records).map(|(seq, record)| (seq, true, record)).collect();
+        full.queue.submit(group, writes).unwrap();
+        assert_eq!(full.step().1, []);
+        assert_eq!(full.log.reader().first(group), 1);
+    }
+
+    #[test]
+    fn reset_replaces_the_entries_that_the_limit_has_no_room_for() {
+        for is_admitted in [false, true] {
             let group = Group::new(1);
             let mut full = Full::new(group);
-            let large = put(9, full.log.room(0) as usize - 1000);
-            let records = [large, Record::Reset { index: 20 }, Record::Trim { below }];
-            let writes = (9..).zip(records).map(|(seq, record)| (seq, true, record)).collect();
-            full.queue.submit(group, writes).unwrap();
-            assert_eq!(full.step(), (false, vec![]));
-            assert_eq!(full.log.reader().first(group), first);
+            full.disk.set_capacity(None);
+            while is_admitted && full.log.maintain().unwrap() {}
+            let files_max = full.log.space().usage().bytes / full.log.config.segment_bytes;
+            full.log.space().set_limit(LogLimit { files_max, ..LogLimit::default() });
+            let state = |byte| Record::State(vec![byte].into());
+            let entries = (9..60).map(|index| put(index, 9000));
+            let records = [state(1)].into_iter().chain(entries).chain([state(2)]);
+            full.queue
+                .submit(group, (9..).zip(records).map(|(seq, it)| (seq, true, it)).collect())
+                .unwrap();
+            full.step();
+            while full.log.maintain().unwrap() {}
+            assert!(full.step().1.is_empty() && full.log.health() == Health::Full);
+            while full.log.commit_items(&[(group, Item::Renew { index: 99 })]).unwrap() {}
+
+            let reset = (70, true, Record::Reset { index: 100 });
+            full.queue.submit(group, vec![reset, (71, true, put(101, 9000))]).unwrap();
+            let mut durable = Vec::new();
+            for _ in 0..4 {
+                durable.append(&mut full.step().1);
+                while full.log.maintain().unwrap() {}
+            }
+            assert_eq!((durable.last(), full.log.health()), (Some(&(group, 71)), Health::Ok));
+            assert_eq!(full.log.shared.state().groups[&group].state().unwrap()[..], [2]);
         }
     }
 }

@@ -57,6 +57,8 @@ struct List {
     /// The size of the spare that is being filled.
     filled: u64,
     limit: LogLimit,
+    /// Whether the log may have one spare beyond its limit.
+    is_lent: bool,
 }
 
 /// Why the log cannot make another spare. If several apply, the greatest one counts.
@@ -70,6 +72,7 @@ enum Shortage {
 impl List {
     fn add(&mut self, spare: Spare, wanted: usize) {
         self.ready.push(spare);
+        self.is_lent = false;
         self.is_short &= self.ready.len() < wanted;
     }
 
@@ -118,6 +121,7 @@ impl Spares {
                 files,
                 filled: 0,
                 limit: LogLimit::default(),
+                is_lent: false,
             })),
         }
     }
@@ -164,6 +168,12 @@ impl Spares {
 
     pub(super) fn set_limit(&self, limit: LogLimit) {
         self.list().limit = limit;
+    }
+
+    /// Sets whether a log without a spare may exceed its limit, for a record that frees segments.
+    pub(super) fn lend(&self, is_needed: bool) {
+        let mut list = self.list();
+        list.is_lent = is_needed && list.ready.is_empty();
     }
 
     /// Records that `count` files no longer belong to the log.
@@ -232,7 +242,7 @@ impl Spares {
         if list.ready.len() >= wanted {
             return Ok(true);
         }
-        if list.files >= list.limit.files_max {
+        if list.files >= list.limit.files_max && !list.is_lent {
             // The limit now explains a disk that was full before.
             (list.is_short, list.cause) = (true, Shortage::Limit);
             drop(list);

@@ -190,6 +190,7 @@ impl LogThread {
     }
 
     /// Returns a handle that reports whether the disk is stalled.
+    #[deprecated(note = "a node judges its disk itself; see `Metrics::slow_disk`")]
     pub fn stall_detector(&self) -> StallDetector {
         self.shared.stall.clone()
     }

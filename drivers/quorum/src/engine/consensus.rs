@@ -9,6 +9,7 @@
 //! other inputs are methods of [`Consensus`].
 
 mod candidates;
+mod flush_time;
 mod future_messages;
 mod handler;
 mod lateness;

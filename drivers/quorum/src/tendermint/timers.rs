@@ -74,6 +74,24 @@ pub(crate) fn step_timers(round: u32) -> [u64; 3] {
         .map(|it| timer_of(it(Round::new(round))))
 }
 
+/// The part of a round in which a validator waits for others.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step {
+    Propose,
+    Prevote,
+    Precommit,
+}
+
+/// Returns the step that a timer ends, if any.
+pub(crate) fn step_of(timer: u64) -> Option<Step> {
+    match timeout_of(timer)?.kind {
+        TimeoutKind::Propose => Some(Step::Propose),
+        TimeoutKind::Prevote => Some(Step::Prevote),
+        TimeoutKind::Precommit => Some(Step::Precommit),
+        TimeoutKind::Rebroadcast | TimeoutKind::FinalizeHeight(_) => None,
+    }
+}
+
 /// Packs the kind and round of a timeout into a timer id.
 pub(super) const fn timer_of(timeout: Timeout) -> u64 {
     let kind = match timeout.kind {

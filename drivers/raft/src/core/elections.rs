@@ -2,30 +2,31 @@
 
 use std::time::Duration;
 
-use quorate_driver_api::{Now, Output};
+use quorate_driver_api::Output;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Core, CoreRole, is_pre_vote_request};
 use crate::membership::RaftId;
 
+/// The successor ends its running flush, stores the last entries, and stores its vote. Then the
+/// voters end their running flush, and store theirs.
+const TRANSFER_FLUSHES: usize = 5;
+
 impl Core {
     /// Advances time by one tick.
-    pub(crate) fn tick(&mut self, now: Now, out: &mut Output) {
+    pub(crate) fn tick(&mut self, out: &mut Output) {
         if self.removed_at.is_some() {
             // Other nodes may not know of the removal yet, and may need this node's vote.
             return self.tick_without_election();
         }
+        self.writes.tick();
         self.request_snapshot();
         self.lead_for_successor();
-        self.election_timer.enforce(&mut self.raw.raft);
-        // Allow two timeouts, because a write waits for the running flush, and then for its own.
-        if self.is_leader() && self.writes.is_stalled(now, 2 * self.timing.election_timeout) {
-            // Commits now depend on the followers alone. A node with a working disk should lead.
-            let term = self.term();
-            self.raw.raft.become_follower(term, 0);
-            self.stepped_down_for_disk = true;
-        } else if self.is_leader() || self.may_campaign() {
+        self.election_timer.tick(self.writes.is_vote_durable(), &mut self.raw.raft);
+        if self.is_leader() {
+            self.tick_as_leader();
+        } else if self.may_campaign() {
             self.raw.tick();
         } else if self.raw.raft.state != StateRole::Candidate {
             // A candidate's election timer runs only once its vote is durable and its requests are
@@ -34,6 +35,24 @@ impl Core {
         }
         self.update_election_timer();
         self.writes.write_commit_lazily(self.committed().min(self.store().last()), out);
+    }
+
+    /// `raft` aborts a transfer after one election timeout, so this begins it again while the
+    /// successor may still be waiting for its disk.
+    fn tick_as_leader(&mut self) {
+        let successor = self.transferee();
+        self.transfer_ticks = successor.map_or(0, |_| self.transfer_ticks + 1);
+        self.raw.tick();
+        if let Some(to) = successor.filter(|_| self.is_leader() && self.transferee().is_none())
+            && self.transfer_ticks < self.transfer_flush_ticks()
+        {
+            self.raw.transfer_leader(to);
+        }
+    }
+
+    /// Returns how many ticks a transfer may wait for disks that are as slow as this node's.
+    pub(crate) fn transfer_flush_ticks(&self) -> usize {
+        TRANSFER_FLUSHES * self.writes.flush_ticks()
     }
 
     /// Lets the leader's lease expire, so that this node grants votes, but starts no election.

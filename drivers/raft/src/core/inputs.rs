@@ -3,6 +3,7 @@
 use quorate_driver_api::{Output, Placed};
 use quorate_replicator::NodeId;
 use quorate_storage::{Body, Entry, Index, Seq};
+use raft::StateRole;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 use super::conf::conf_state;
@@ -41,6 +42,9 @@ impl Core {
                 ));
             }
             MessageType::MsgRequestPreVote => self.note_candidate(&message),
+            MessageType::MsgRequestVoteResponse if self.is_late_vote(&message) => {
+                self.election_timer.on_late_vote();
+            }
             MessageType::MsgReadIndex => self.make_request_id_unique(&mut message),
             _ => {}
         }
@@ -52,6 +56,11 @@ impl Core {
         }
         self.update_election_timer();
         Ok(())
+    }
+
+    fn is_late_vote(&self, response: &Message) -> bool {
+        let has_given_up = self.raw.raft.state == StateRole::PreCandidate;
+        has_given_up && !response.reject && response.term == self.term()
     }
 
     /// Returns whether `raft` must not see this message.
@@ -74,6 +83,11 @@ impl Core {
             },
             // With writes in flight, a transfer target would count its own log too early.
             MessageType::MsgTimeoutNow => self.is_state_lost || !self.may_campaign(),
+            // A node with a fast disk times out first, and must not end the election of another.
+            MessageType::MsgRequestPreVote => {
+                self.election_timer.awaits_votes(&self.raw.raft)
+                    && message.from != self.raw.raft.vote
+            }
             // A former leader does not forward read requests. The requester retries.
             MessageType::MsgReadIndex => !self.is_leader(),
             _ => false,
@@ -129,9 +143,6 @@ impl Core {
             && let Some(term) = self.store().term_of(index)
         {
             self.raw.raft.on_persist_entries(index, term);
-        }
-        if self.is_durable() {
-            self.stepped_down_for_disk = false;
         }
         self.update_election_timer();
     }

@@ -26,7 +26,7 @@ impl Core {
                 break;
             }
             let ready = self.raw.ready();
-            self.handle_ready(now, ready, turn, out);
+            self.handle_ready(ready, turn, out);
         }
         self.proposals.release(self.is_leader().then(|| tag(self.term())), out);
         for request in self.raw.mut_store().take_fetch_requests() {
@@ -34,7 +34,7 @@ impl Core {
         }
     }
 
-    fn handle_ready(&mut self, now: Now, mut ready: Ready, turn: &mut Turn, out: &mut Output) {
+    fn handle_ready(&mut self, mut ready: Ready, turn: &mut Turn, out: &mut Output) {
         let has_writes = self.write(&mut ready, out);
         // Only a leader has messages that may overtake its log writes.
         for mut message in ready.take_messages() {
@@ -49,7 +49,7 @@ impl Core {
         turn.reads.extend(reads.map(|state| (state.request_ctx, state.index)));
         let (committed, number) = (ready.take_committed_entries(), ready.number());
         self.raw.advance_append_async(ready);
-        if self.writes.track_ready(number, has_writes, now) {
+        if self.writes.track_ready(number, has_writes) {
             self.raw.on_persist_ready(number);
         }
         for entry in committed {
@@ -89,8 +89,9 @@ impl Core {
         Deliver::Install { index, mark: encoded_mark }
     }
 
-    fn queue_message(&mut self, message: Message, after: Seq, turn: &mut Turn) {
+    fn queue_message(&mut self, mut message: Message, after: Seq, turn: &mut Turn) {
         if message.get_msg_type() != MessageType::MsgSnapshot {
+            let after = self.writes.expedite(&mut message, after);
             return turn.messages.push((message, after));
         }
         let metadata = message.get_snapshot().get_metadata();

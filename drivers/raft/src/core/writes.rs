@@ -3,12 +3,11 @@
 //! The host numbers all writes, and reports the number (`Seq`) up to which they are durable.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
-use quorate_driver_api::{Now, Output};
+use quorate_driver_api::Output;
 use quorate_replicator::planted;
 use quorate_storage::{Index, Record, Seq};
-use raft::eraftpb::{Entry as CoreEntry, HardState, MessageType};
+use raft::eraftpb::{Entry as CoreEntry, HardState, Message, MessageType};
 
 use super::entries::{is_change, public_entry};
 use crate::state_record::{Identity, StateRecord};
@@ -18,11 +17,15 @@ pub(super) struct Writes {
     /// The content of the latest state record.
     record: StateRecord,
     durable: Seq,
-    /// The last write of an identity, a term, a vote, a snapshot, or the commit of a membership
-    /// change.
+    /// The last write of an identity, a term, a vote or a snapshot.
+    vote_seq: Seq,
+    /// That write, or a later one with the commit of a membership change.
     state_seq: Seq,
     /// The last write that requested a flush.
     flush_seq: Seq,
+    /// How many ticks the running flush has taken so far, and how many the last one took.
+    waited_ticks: usize,
+    flush_ticks: usize,
     /// The `Ready`s of `raft` that wait for a write, oldest first.
     pending: VecDeque<PendingReady>,
     /// Indexes of the membership changes that no state record marks as committed yet.
@@ -46,9 +49,6 @@ struct PendingReady {
     number: u64,
     /// The write that it waits for.
     seq: Seq,
-    since: Now,
-    /// Whether it had writes of its own, or merely waits for earlier ones.
-    has_writes: bool,
     burst: Option<Burst>,
 }
 
@@ -61,8 +61,11 @@ impl Writes {
             uncommitted_changes: changes.map(|entry| entry.index).collect(),
             record,
             durable: 0,
+            vote_seq: 0,
             state_seq: 0,
             flush_seq: 0,
+            waited_ticks: 0,
+            flush_ticks: 0,
             pending: VecDeque::new(),
             burst: None,
         }
@@ -93,10 +96,30 @@ impl Writes {
         self.pending.is_empty()
     }
 
-    /// Returns whether a flush has been pending for longer than `timeout`.
-    pub(super) fn is_stalled(&self, now: Now, timeout: Duration) -> bool {
-        let oldest = self.pending.iter().find(|ready| ready.has_writes);
-        oldest.is_some_and(|ready| now.saturating_sub(ready.since) > timeout)
+    pub(super) fn tick(&mut self) {
+        self.waited_ticks += usize::from(!self.is_flushed());
+    }
+
+    /// Returns how many ticks a flush takes on this node.
+    pub(super) fn flush_ticks(&self) -> usize {
+        self.flush_ticks.max(self.waited_ticks)
+    }
+
+    pub(super) const fn is_vote_durable(&self) -> bool {
+        self.vote_seq <= self.durable
+    }
+
+    /// Lets a heartbeat, or the response to one, overtake the commit of a membership change. It
+    /// then reports no commit index. Returns the write that the message still waits for.
+    pub(super) fn expedite(&self, message: &mut Message, after: Seq) -> Seq {
+        use MessageType::{MsgHeartbeat, MsgHeartbeatResponse};
+        if after <= self.durable.max(self.vote_seq)
+            || !matches!(message.get_msg_type(), MsgHeartbeat | MsgHeartbeatResponse)
+        {
+            return after;
+        }
+        message.commit = 0;
+        self.vote_seq
     }
 
     /// Returns the write that must be durable before a follower or candidate sends this message.
@@ -118,6 +141,7 @@ impl Writes {
     /// Writes the state record with the identity of a new member.
     pub(super) fn write_identity(&mut self, out: &mut Output) {
         self.state_seq = self.flush(Record::State(self.record.encode()), out);
+        self.vote_seq = self.state_seq;
     }
 
     /// Empties the log, which continues after the snapshot at `index`.
@@ -125,6 +149,7 @@ impl Writes {
         let reset = Record::Reset { index };
         planted!(SnapshotWithoutReset, reset = Record::Trim { below: 1 });
         self.state_seq = self.flush(reset, out);
+        self.vote_seq = self.state_seq;
         self.uncommitted_changes.clear();
         self.forget_bursts();
     }
@@ -177,6 +202,9 @@ impl Writes {
             if is_required {
                 self.state_seq = seq;
             }
+            if new_term_or_vote {
+                self.vote_seq = seq;
+            }
         }
     }
 
@@ -190,16 +218,14 @@ impl Writes {
 
     /// Makes the `Ready` with this number wait for all flushes requested so far. Returns whether it
     /// has nothing to wait for.
-    pub(super) fn track_ready(&mut self, number: u64, has_writes: bool, now: Now) -> bool {
+    pub(super) fn track_ready(&mut self, number: u64, has_writes: bool) -> bool {
         let (seq, is_flushed, burst) = (self.flush_seq, self.is_flushed(), self.burst.take());
         planted!(LeaderNotSynced, is_flushed = true);
         match self.pending.back_mut() {
             None if is_flushed => return true,
             // Heartbeats continue while a disk is stalled or full. Merging keeps the queue bounded.
             Some(last) if !has_writes && last.seq == seq => last.number = number,
-            _ => {
-                self.pending.push_back(PendingReady { number, seq, since: now, has_writes, burst })
-            }
+            _ => self.pending.push_back(PendingReady { number, seq, burst }),
         }
         false
     }
@@ -207,6 +233,9 @@ impl Writes {
     /// Records that all writes up to `seq` are durable. Returns the number of the last `Ready` that
     /// this completes.
     pub(super) fn on_durable(&mut self, seq: Seq) -> Option<u64> {
+        if !self.is_flushed() {
+            self.flush_ticks = std::mem::take(&mut self.waited_ticks);
+        }
         self.durable = self.durable.max(seq);
         let mut number = None;
         while let Some(ready) = self.pending.pop_front_if(|ready| ready.seq <= self.durable) {
@@ -255,6 +284,21 @@ mod tests {
     }
 
     #[test]
+    fn heartbeat_overtakes_the_commit_of_a_change_without_reporting_it() {
+        let entries = [entry(1, Body::Members("change".into()))];
+        let (mut writes, mut out) =
+            (Writes::new(StateRecord::default(), &entries), Output::default());
+        writes.write_identity(&mut out);
+        writes.write_hard_state(&commit(1), false, &mut out);
+        let sent = |kind| {
+            let mut message = Message { commit: 1, ..Message::default() };
+            message.set_msg_type(kind);
+            (writes.expedite(&mut message, writes.state_seq()), message.commit)
+        };
+        assert_eq!([MessageType::MsgHeartbeat, MessageType::MsgAppend].map(sent), [(1, 0), (2, 1)]);
+    }
+
+    #[test]
     fn acknowledgements_wait_for_entries_but_heartbeat_responses_do_not() {
         let (mut writes, mut out) = (Writes::new(StateRecord::default(), &[]), Output::default());
         writes.write_identity(&mut out);
@@ -274,7 +318,7 @@ mod tests {
             if is_same_ready {
                 then(&mut writes, &mut out);
             }
-            writes.track_ready(1, true, Duration::ZERO);
+            writes.track_ready(1, true);
             if !is_same_ready {
                 then(&mut writes, &mut out);
             }
@@ -294,12 +338,10 @@ mod tests {
     #[test]
     fn ready_without_writes_waits_for_earlier_ones() {
         let (mut writes, mut out) = (Writes::new(StateRecord::default(), &[]), Output::default());
-        let seconds = Duration::from_secs;
-        assert!(writes.track_ready(1, false, seconds(0)));
+        assert!(writes.track_ready(1, false));
         writes.write_entries(&[entry(1, Body::Empty)], 0, &mut out);
-        assert!(!writes.track_ready(2, true, seconds(0)));
-        assert!(!writes.track_ready(3, false, seconds(2)));
-        assert!(writes.is_stalled(seconds(2), seconds(1)));
+        assert!(!writes.track_ready(2, true));
+        assert!(!writes.track_ready(3, false));
         assert_eq!(writes.on_durable(1), Some(3));
         assert!(writes.is_idle());
     }

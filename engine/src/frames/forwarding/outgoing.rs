@@ -48,6 +48,8 @@ pub(super) struct Outgoing {
     resends: u32,
     /// How long the outstanding frames may need on the links.
     transfer_time: Duration,
+    /// How long the decision of a frame may take on slow disks.
+    pub(super) patience: Duration,
     /// When half the time of the most urgent outstanding forward has passed.
     half_time: Now,
     /// Whether the current wait was reported to the engine.
@@ -82,6 +84,7 @@ impl Outgoing {
             probed_at: Now::ZERO,
             resends: 0,
             transfer_time: Duration::ZERO,
+            patience: Duration::ZERO,
             half_time: Now::MAX,
             is_reported: false,
             witness_after,
@@ -194,7 +197,7 @@ impl Outgoing {
     }
 
     fn resend_pause(&self) -> Duration {
-        PROBE_INTERVAL * (1 << self.resends) + 2 * self.transfer_time
+        self.patience.max(PROBE_INTERVAL * (1 << self.resends) + 2 * self.transfer_time)
     }
 
     /// Records the size of the outstanding frames, and how many other groups share the links.

@@ -2,8 +2,8 @@
 
 use quorate_sim::{
     Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
-    Subject, Violation, run_cluster_with, run_damage, run_groups, run_links, run_mistakes, run_slow_disks,
-    run_replacements, run_volumes, run_with,
+    Subject, Violation, run_cluster_with, run_damage, run_groups, run_links, run_mistakes,
+    run_replacements, run_slow_disks, run_volumes, run_with,
 };
 
 use crate::driver_name::DriverName;

@@ -333,14 +333,22 @@ async fn rollback_drops_a_zero_only_if_that_is_the_default() {
 
 #[tokio::test(start_paused = true)]
 async fn deployment_never_takes_the_copy_of_another_for_its_own() {
-    let [data, other] = [Data::new("local", false).await, Data::new("local", false).await];
-    other.rebuild();
-    assert!(other.reapplies::<Users>().await);
-    let [copy] = named(&other.0.node.data_dir, "kept-").try_into().unwrap();
-    std::fs::rename(&copy, data.0.node.data_dir.join(copy.file_name().unwrap())).unwrap();
-    data.rebuild();
-    assert!(data.reapplies::<Users>().await);
-    assert_eq!(named(&data.0.node.data_dir, copy.file_name().unwrap().to_str().unwrap()).len(), 2);
+    // The name of a copy counts the entries, and two nodes do not always write equally many.
+    for _ in 0..50 {
+        let [data, other] = [Data::new("local", false).await, Data::new("local", false).await];
+        other.rebuild();
+        assert!(other.reapplies::<Users>().await);
+        let [copy] = named(&other.0.node.data_dir, "kept-").try_into().unwrap();
+        let (name, data_dir) = (copy.file_name().unwrap(), &data.0.node.data_dir);
+        std::fs::rename(&copy, data_dir.join(name)).unwrap();
+        data.rebuild();
+        assert!(data.reapplies::<Users>().await);
+        assert_eq!(named(data_dir, "kept-").len(), 2);
+        if named(data_dir, name.to_str().unwrap()).len() == 2 {
+            return;
+        }
+    }
+    panic!("the two copies never have the same name");
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,7 +14,7 @@ use crate::calls::Calls;
 use crate::engine::decision::Decision;
 use crate::engine::evidence::EvidenceStore;
 use crate::engine::gate::Gate;
-use crate::engine::send::NOTICE_FROM_BYTES;
+use crate::engine::send::{self, NOTICE_FROM_BYTES};
 use crate::engine::tickets::Tickets;
 use crate::engine::view::View;
 use crate::keys::Keys;
@@ -61,6 +61,15 @@ impl ConsensusHandler<'_> {
     #[must_use]
     pub(crate) fn propose_own(&mut self) -> Option<Decision> {
         let value = self.state.candidates.own()?;
+        // After a slow flush, the timestamp of the batch would look like that of a liar.
+        let drift = Duration::from_millis(self.view.genesis.log_time_drift_max_ms());
+        if self.state.round() == 0 && self.state.flush_time.own(self.view.now) > drift / 2 {
+            send::urgent(
+                self.view.others(),
+                message::flushing(&self.view.chain, self.view.next(), &value),
+                self.out,
+            );
+        }
         self.run_core(|core, keys, actions| core.propose(value, keys, actions))
     }
 
@@ -83,6 +92,9 @@ impl ConsensusHandler<'_> {
         // cannot validate a batch until those are applied.
         let is_too_early = proposed.is_some() && !self.view.has_applied_all();
         if message.height() > self.view.next() || !self.state.is_running() || is_too_early {
+            if let Some(Proposed { value, .. }) = proposed {
+                self.state.announce(from, value, self.view.now);
+            }
             self.state.future_messages.store(from, message, block);
             return None;
         }
@@ -160,7 +172,8 @@ impl ConsensusHandler<'_> {
         (0..=last).any(|round| core.has_polka(&Proposed { round, ..*proposed }))
     }
 
-    /// Returns whether the timestamp of a candidate is behind only by its time on the wire.
+    /// Returns whether the timestamp of a candidate is behind only by the time for its flush and
+    /// its transfer.
     fn was_timely_when_announced(&self, Proposed { value, .. }: &Proposed) -> bool {
         let (Some(at), Some(candidate)) =
             (self.state.transit.announced_at(value), self.state.candidates.get(value))
@@ -299,7 +312,10 @@ impl ConsensusHandler<'_> {
                 Action::Relay(message, value, voters) => {
                     self.broadcast(&message, Some(value), &voters)
                 }
-                Action::Timer(timer, after) => self.out.timers.push((TimerId(timer), after)),
+                Action::Timer(timer, after) => {
+                    let after = after.map(|it| self.state.lengthen(timer, it, self.view.now));
+                    self.out.timers.push((TimerId(timer), after));
+                }
                 Action::Decide { round, value, signatures } => {
                     match Certificate::new(index, round, value, signatures) {
                         Ok(decided) => certificate = Some(decided),

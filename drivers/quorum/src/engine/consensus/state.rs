@@ -9,6 +9,7 @@ use quorate_replicator::{LogTime, NodeId};
 use quorate_storage::{Body, Entry};
 
 use super::candidates::Candidates;
+use super::flush_time::FlushTime;
 use super::future_messages::{Buffered, FutureMessages};
 use super::lateness::Lateness;
 use super::log_time::Clock;
@@ -21,13 +22,21 @@ use crate::engine::evidence::EvidenceStore;
 use crate::engine::tickets::Tickets;
 use crate::engine::timers::EMPTY;
 use crate::engine::view::View;
-use crate::tendermint::{Tendermint, propose_timer, step_timers};
+use crate::tendermint::{Step, Tendermint, propose_timer, step_of, step_timers};
 
 /// How long a woken proposer waits for local frames before it proposes an empty batch.
 const EMPTY_AFTER: Duration = Duration::from_millis(1);
 
+/// On a slow disk, a wasted height costs more, so the proposer waits for this part of a flush.
+const EMPTY_PARTS: u32 = 16;
+
 /// From this age of a height on, the status names the validators that have not voted.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
+
+/// The flushes that a validator allows for a proposal, and for a vote. The sender may first end
+/// another flush, and a proposer may begin the height one flush later than this node.
+const PROPOSAL_FLUSHES: u32 = 3;
+const VOTE_FLUSHES: u32 = 2;
 
 /// How a hint has changed the wait for the proposal of round 0. Each step happens once per height.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +59,7 @@ pub(crate) struct Consensus {
     pub(super) lateness: Lateness,
     pub(super) transit: Transit,
     pub(super) timeouts: Timeouts,
+    pub(crate) flush_time: FlushTime,
     /// When the last height has started.
     pub(super) began: Now,
     /// The last height at which each validator has voted, as far as this node has heard.
@@ -70,6 +80,7 @@ impl Consensus {
             lateness: Lateness::default(),
             transit: Transit::default(),
             timeouts: Timeouts::default(),
+            flush_time: FlushTime::default(),
             began: Now::ZERO,
             voted: BTreeMap::new(),
             is_empty_timer_set: false,
@@ -140,9 +151,10 @@ impl Consensus {
     }
 
     /// Gives the host a moment to propose frames before this node proposes an empty batch.
-    pub(crate) fn set_empty_timer(&mut self, out: &mut Output) {
+    pub(crate) fn set_empty_timer(&mut self, now: Now, out: &mut Output) {
         self.is_empty_timer_set = true;
-        out.timers.push((EMPTY, Some(EMPTY_AFTER)));
+        let flush_time = self.flush_time.get(now).min(self.timing.longest);
+        out.timers.push((EMPTY, Some(EMPTY_AFTER.max(flush_time / EMPTY_PARTS))));
     }
 
     pub(crate) const fn on_empty_timer(&mut self) {
@@ -158,9 +170,10 @@ impl Consensus {
 
     /// Restores the full wait for the proposal of round 0, because the proposer has turned out
     /// alive.
-    pub(crate) fn restore_first_wait(&mut self, out: &mut Output) {
+    pub(crate) fn restore_first_wait(&mut self, now: Now, out: &mut Output) {
         if self.first_wait == FirstWait::Shortened {
-            self.set_first_wait(FirstWait::Restored, self.timing.propose, out);
+            let wait = self.lengthen(propose_timer(0), self.timing.propose, now);
+            self.set_first_wait(FirstWait::Restored, wait, out);
         }
     }
 
@@ -169,6 +182,24 @@ impl Consensus {
             self.first_wait = first_wait;
             out.timers.push((TimerId(propose_timer(0)), Some(wait)));
         }
+    }
+
+    /// Lengthens a timeout of the core by the flushes that the configured one does not cover.
+    pub(super) fn lengthen(&self, timer: u64, timeout: Duration, now: Now) -> Duration {
+        let (flushes, configured) = match step_of(timer) {
+            Some(Step::Propose) => (PROPOSAL_FLUSHES, self.timing.propose),
+            Some(Step::Prevote) => (VOTE_FLUSHES, self.timing.prevote),
+            Some(Step::Precommit) => (VOTE_FLUSHES, self.timing.precommit),
+            None => return timeout,
+        };
+        let flush_time = self.flush_time.get(now).min(self.timing.longest);
+        timeout + (flushes * flush_time).saturating_sub(configured)
+    }
+
+    /// Records that `from` has built a batch that waits for a flush, its own or one of this node.
+    /// That wait must not count against the timestamp of the batch.
+    pub(crate) fn announce(&mut self, from: NodeId, value: ValueId, now: Now) {
+        self.transit.announce(from, value, self.clock.own_at(now));
     }
 
     /// Returns whether the batch of the current round is still on the wire.
@@ -253,9 +284,10 @@ impl Consensus {
         }
     }
 
-    /// Drops the clock reading of a former validator.
+    /// Drops what this node has heard from a former validator.
     pub(crate) fn forget_peer(&mut self, node: NodeId) {
         self.clock.forget(node);
+        self.transit.forget(node);
         self.voted.remove(&node);
     }
 
@@ -271,7 +303,9 @@ impl Consensus {
     pub(crate) fn misses_vote_of(&self, node: NodeId, view: &View) -> bool {
         let is_large = self.transit.has_notice(self.round());
         let wait = if is_large { self.timing.longest } else { self.timing.propose };
-        let is_stalled = self.is_running() && view.now >= self.began + wait + STALLED_AFTER;
+        let flushes = (PROPOSAL_FLUSHES + VOTE_FLUSHES) * self.flush_time.get(view.now);
+        let is_stalled =
+            self.is_running() && view.now >= self.began + wait + flushes + STALLED_AFTER;
         is_stalled && self.voted.get(&node).is_none_or(|height| *height < view.next())
     }
 

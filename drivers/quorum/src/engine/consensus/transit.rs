@@ -30,6 +30,9 @@ pub(super) struct Transit {
     notices: BTreeMap<u64, Notice>,
     /// When the debt of each proposer expires.
     debts: BTreeMap<u64, Now>,
+    /// The last batch that each proposer has named before this node could check it, and the local
+    /// log time then. It may be for the next height.
+    announced: BTreeMap<NodeId, (ValueId, Option<LogTime>)>,
 }
 
 #[derive(Debug)]
@@ -149,7 +152,20 @@ impl Transit {
 
     /// Returns the local log time at which a batch was announced. Its content was fixed by then.
     pub(super) fn announced_at(&self, value: &ValueId) -> Option<LogTime> {
-        self.notices.values().find(|it| it.proposed.value == *value)?.clock
+        match self.announced.values().find(|(known, _)| known == value) {
+            Some((_, clock)) => *clock,
+            None => self.notices.values().find(|it| it.proposed.value == *value)?.clock,
+        }
+    }
+
+    pub(super) fn announce(&mut self, from: NodeId, value: ValueId, clock: Option<LogTime>) {
+        if self.announced.get(&from).is_none_or(|(known, _)| *known != value) {
+            self.announced.insert(from, (value, clock));
+        }
+    }
+
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.announced.remove(&node);
     }
 
     pub(super) fn end_height(&mut self, timing: &Timing, view: &View) {
