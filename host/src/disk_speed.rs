@@ -40,7 +40,7 @@ const HANGING_TIMEOUTS: u32 = 30;
 const FLUSHES_PER_WRITE_MAX: u32 = 6;
 
 /// Flush times vary. A node reports the longest of this many flushes, unless they are older than
-/// [`REPORTED_FOR`], and compares the shortest of its last [`COMPARED_FLUSHES`] with that of a peer.
+/// [`REPORTED_FOR`]. It compares the shortest of its last [`COMPARED_FLUSHES`] with such a report.
 const REPORTED_FLUSHES: usize = 8;
 const REPORTED_FOR: Duration = Duration::from_secs(30);
 const COMPARED_FLUSHES: usize = 3;
@@ -133,6 +133,12 @@ impl DiskSpeed {
             self.flushes[0] = Flush { time: self.now - since, ended_at: self.now };
         }
         self.wait = (self.awaiting_groups > 0).then_some(Wait { since: self.now, first: None });
+    }
+
+    /// Stops waiting for all writes, because the log has failed.
+    pub(crate) fn forget_writes(&mut self) {
+        self.awaited.fill(None);
+        (self.awaiting_groups, self.wait) = (0, None);
     }
 
     /// Forgets the wait so far, because the log lacks space and not speed.

@@ -255,6 +255,7 @@ impl Rounds {
     fn fail_all(&mut self, cause: &str) {
         // The log has failed, and pending writes would raise the same error at every turn.
         self.backlog = Backlog::new(self.groups.len());
+        self.disk_speed.forget_writes();
         self.schedule.wake_all();
         for slot in &mut self.groups {
             slot.core.fail(cause, &mut slot.effects);

@@ -27,6 +27,9 @@ const FAST: Duration = Duration::from_millis(1);
 const HANGING: Duration = Duration::from_secs(1 << 20);
 const SLOW_MS: [u64; 5] = [200, 800, 1700, 4000, 5000];
 
+/// The longest flush time that a validator allows for, which is `timeout_max`.
+const REMEMBERED_MAX: Duration = Duration::from_secs(10);
+
 /// The changes of the disks in one run.
 const EPISODES: usize = 3;
 
@@ -76,8 +79,8 @@ async fn episodes(cluster: &mut Cluster<'_>, is_lossy: bool) -> Checked {
         let times = draw_times(cluster);
         cluster.log(&format!("flushes take {times:?}"));
         times.iter().for_each(|(id, time)| cluster.disks[id].set_flush_time(*time));
-        let finite = times.values().copied().filter(|time| *time != HANGING).max();
-        let before = std::mem::replace(&mut slowest, finite.unwrap_or(FAST));
+        let longest = times.values().copied().fold(FAST, Duration::max).min(REMEMBERED_MAX);
+        let before = std::mem::replace(&mut slowest, longest);
         adapt(cluster, times, before, is_lossy).await?;
     }
     recover(cluster).await?;
@@ -161,7 +164,8 @@ async fn adapt(
     let pace = times[fastest.last().expect("a quorum has members")];
 
     let within = PACES_TO_ADAPT * pace + 10 * (slowest_before + OVERHEAD);
-    let took = write_for(cluster, &fastest, 20 * pace + 3 * OVERHEAD, pace, within).await?;
+    let time = 20 * pace + 4 * slowest_before + 3 * OVERHEAD;
+    let took = write_for(cluster, &fastest, time, pace, within).await?;
     cluster.log(&format!("at a pace of {pace:?}, writes wait up to {took:?} at first"));
     let elections_max = 2 * cluster.ids.len() as u64;
     check_elections(cluster, &before, elections_max, "a change of the disks")?;
@@ -176,7 +180,7 @@ async fn adapt(
         _ if is_lossy => PACES_TO_ADAPT,
         (_, 1) => 8,
         // A flush for one group delays that for another.
-        _ => 14,
+        _ => 20,
     };
     let (before, within) = (terms(cluster), flushes * flush + OVERHEAD);
     let took = write_for(cluster, &fastest, 30 * pace + OVERHEAD, pace, within).await?;

@@ -87,7 +87,13 @@ impl<C: Responders> HostCore<C> {
             match input {
                 Input::SnapshotStaged { index, .. } => self.log.staged(index),
                 Input::Peer { alive: true, .. } => self.batcher.upgrade.peer_up(),
-                Input::Peer { node, alive: false } => self.batcher.upgrade.peer_down(node),
+                Input::Peer { node, alive: false } => {
+                    self.batcher.upgrade.peer_down(node);
+                    if self.status.proposer() == Some(node) {
+                        // Slow disks no longer explain why frames wait.
+                        self.pool.patience = Default::default();
+                    }
+                }
                 _ => {}
             }
             if let Input::Peer { node, alive: false } = input

@@ -25,7 +25,7 @@ impl Rounds {
         }
     }
 
-    /// Reports a shortage of this node to its peers, and one of the node or its quorum to the cores.
+    /// Reports this node's shortage to its peers, and its own or its quorum's to the cores.
     #[cold]
     fn check_shortage(&mut self, is_log_full: bool, is_refusing: bool) {
         let lacks_descriptors = is_log_full && !is_refusing && self.files.log.lacks_descriptors();
