@@ -163,7 +163,10 @@ async fn adapt(
     fastest.truncate(cluster.ids.len() - cluster.failures_tolerated());
     let pace = times[fastest.last().expect("a quorum has members")];
 
-    let within = PACES_TO_ADAPT * pace + 10 * (slowest_before + OVERHEAD);
+    // Without a spare node, each lost message can cost a round, or a Raft leader its quorum.
+    let feels_each_loss = is_lossy && times.len() == fastest.len();
+    let paces_max = if feels_each_loss { 2 * PACES_TO_ADAPT } else { PACES_TO_ADAPT };
+    let within = paces_max * pace + 10 * (slowest_before + OVERHEAD);
     let time = 20 * pace + 4 * slowest_before + 3 * OVERHEAD;
     let took = write_for(cluster, &fastest, time, pace, within).await?;
     cluster.log(&format!("at a pace of {pace:?}, writes wait up to {took:?} at first"));
@@ -177,7 +180,7 @@ async fn adapt(
         (Driver::Raft, _) if is_lossy => 8,
         (Driver::Raft, _) => 4,
         // A lost proposal costs a round.
-        _ if is_lossy => PACES_TO_ADAPT,
+        _ if is_lossy => paces_max,
         (_, 1) => 8,
         // A flush for one group delays that for another.
         _ => 20,
@@ -188,7 +191,7 @@ async fn adapt(
     // Just below the stall timeout, the write that first exceeds it can come at any time.
     let timeout = cluster.host.log.stall_timeout;
     let may_stall = !is_even && times.values().any(|it| (timeout / 2..timeout).contains(it));
-    let elections_max = if may_stall { elections_max } else { 0 };
+    let elections_max = if may_stall || feels_each_loss { elections_max } else { 0 };
     check_elections(cluster, &before, elections_max, "an adapted cluster")?;
 
     let is_ready = |it: &Cluster<'_>, id| it.running[id].replicator.health() == Health::Ready;

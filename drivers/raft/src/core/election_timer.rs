@@ -7,6 +7,7 @@
 //! no leader is known, the timeout therefore grows by the time that votes have taken. Lost messages
 //! do not make it grow.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft::{Raft, StateRole};
@@ -20,6 +21,9 @@ const GROWTH_MAX: Duration = Duration::from_secs(20);
 /// The timeout grows by this many times the wait for a vote. A voter may first end another flush.
 const GROWTH_FACTOR: usize = 2;
 
+/// How many of its elections a node remembers.
+const ELECTIONS_MAX: usize = 16;
+
 #[derive(Debug)]
 pub(super) struct ElectionTimer {
     /// The configured timeout, in ticks.
@@ -29,8 +33,11 @@ pub(super) struct ElectionTimer {
     /// What slow votes have added to it.
     growth_ticks: usize,
     growth_ticks_max: usize,
-    /// How long ago this node has sent its last requests for votes.
-    asked_ticks: usize,
+    /// The ticks so far.
+    now: usize,
+    /// The terms for which this node has sent requests for votes since it last knew a leader, each
+    /// with the tick of these requests.
+    asked: VecDeque<(u64, usize)>,
     /// The term and role for which it was drawn.
     drawn_for: (u64, StateRole),
     random: fastrand::Rng,
@@ -43,7 +50,8 @@ impl ElectionTimer {
             ticks: timing.election_ticks,
             growth_ticks: 0,
             growth_ticks_max: growth_ticks_max(timing),
-            asked_ticks: 0,
+            now: 0,
+            asked: VecDeque::new(),
             drawn_for: (raft.term, raft.state),
             random: fastrand::Rng::with_seed(seed),
         };
@@ -55,29 +63,38 @@ impl ElectionTimer {
     pub(super) fn update(&mut self, raft: &mut Raft<Store>) {
         if raft.leader_id != 0 {
             self.growth_ticks = 0;
+            self.asked.clear();
         }
         if self.drawn_for != (raft.term, raft.state) {
             self.drawn_for = (raft.term, raft.state);
             self.draw(raft);
             if raft.state == StateRole::Candidate {
-                self.asked_ticks = 0;
+                self.asked.drain(..(self.asked.len() + 1).saturating_sub(ELECTIONS_MAX));
+                self.asked.push_back((raft.term, self.now));
             }
         }
     }
 
     /// Counts a tick. The timeout of a node without a leader begins when its vote is durable.
     pub(super) fn tick(&mut self, is_vote_durable: bool, raft: &mut Raft<Store>) {
-        self.asked_ticks += 1;
+        self.now += 1;
         if !is_vote_durable && raft.leader_id == 0 {
-            (raft.election_elapsed, self.asked_ticks) = (0, 0);
+            raft.election_elapsed = 0;
+            if let Some((_, at)) = self.asked.back_mut().filter(|(term, _)| *term == raft.term) {
+                *at = self.now;
+            }
             self.grow_to(self.growth_ticks + GROWTH_FACTOR);
         }
         self.enforce(raft);
     }
 
-    /// Records a vote that has arrived after this node gave up the election.
-    pub(super) fn on_late_vote(&mut self) {
-        self.grow_to(GROWTH_FACTOR * self.asked_ticks);
+    /// Records a vote for this node. It may come after the node has given up that election, and
+    /// even after it has begun others.
+    pub(super) fn on_vote(&mut self, term: u64, raft: &Raft<Store>) {
+        let is_late = (term, StateRole::Candidate) != (raft.term, raft.state);
+        if let Some((_, at)) = self.asked.iter().find(|(asked, _)| is_late && *asked == term) {
+            self.grow_to(GROWTH_FACTOR * (self.now - at));
+        }
     }
 
     /// Returns whether the election in which this node has voted may still be waiting for disks.

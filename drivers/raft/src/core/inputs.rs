@@ -3,7 +3,6 @@
 use quorate_driver_api::{Output, Placed};
 use quorate_replicator::NodeId;
 use quorate_storage::{Body, Entry, Index, Seq};
-use raft::StateRole;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 use super::conf::conf_state;
@@ -42,8 +41,8 @@ impl Core {
                 ));
             }
             MessageType::MsgRequestPreVote => self.note_candidate(&message),
-            MessageType::MsgRequestVoteResponse if self.is_late_vote(&message) => {
-                self.election_timer.on_late_vote();
+            MessageType::MsgRequestVoteResponse if !message.reject => {
+                self.election_timer.on_vote(message.term, &self.raw.raft);
             }
             MessageType::MsgReadIndex => self.make_request_id_unique(&mut message),
             _ => {}
@@ -56,11 +55,6 @@ impl Core {
         }
         self.update_election_timer();
         Ok(())
-    }
-
-    fn is_late_vote(&self, response: &Message) -> bool {
-        let has_given_up = self.raw.raft.state == StateRole::PreCandidate;
-        has_given_up && !response.reject && response.term == self.term()
     }
 
     /// Returns whether `raft` must not see this message.

@@ -22,13 +22,24 @@ const MEMORY: Duration = Duration::from_secs(60);
 /// The usual timeouts cover a shorter flush, so a validator does not report it.
 const REPORTED_FROM: Duration = Duration::from_millis(25);
 
+/// After a slow flush, a validator also reports this many fast ones, because a report can be lost.
+const FAST_REPORTS: u8 = 3;
+
+/// A flush counts as at most this many times the one before it. A single long one may have been a
+/// pause of the process, and must not delay a failover.
+const RISE_MAX: u32 = 4;
+
 #[derive(Debug, Default)]
 pub(crate) struct FlushTime {
     /// The last write that was seen.
     issued: Seq,
     /// The write that is being timed, and when it was issued.
     timed: Option<(Seq, Now)>,
+    /// How long the last flush has taken.
+    last: Duration,
     own: Measure,
+    /// How many more flushes to report.
+    reports_left: u8,
     peers: BTreeMap<NodeId, Measure>,
     of_quorum: Measure,
 }
@@ -53,12 +64,17 @@ impl FlushTime {
         }
     }
 
-    /// Ends a measure, and reports it if it is slow, or the first fast one.
+    /// Ends a measure, and reports it if it is slow, or among the first fast ones.
     pub(crate) fn on_durable(&mut self, seq: Seq, view: &View, out: &mut Output) {
         let Some((_, since)) = self.timed.take_if(|(timed, _)| *timed <= seq) else { return };
-        let time = view.now.saturating_sub(since);
-        let before = std::mem::replace(&mut self.own, Measure { time, at: view.now });
-        if time.max(before.time) >= REPORTED_FROM {
+        let took = view.now.saturating_sub(since);
+        let time = took.min(std::mem::replace(&mut self.last, took).saturating_mul(RISE_MAX));
+        self.own = Measure { time, at: view.now };
+        if time >= REPORTED_FROM {
+            self.reports_left = 1 + FAST_REPORTS;
+        }
+        if self.reports_left > 0 {
+            self.reports_left -= 1;
             send::urgent(view.others(), message::flushed(&view.chain, time), out);
         }
     }
@@ -107,21 +123,21 @@ mod tests {
     use crate::engine::testing::first_of_four;
 
     #[test]
-    fn slow_flush_counts_until_the_next_one_ends_or_a_minute_passes() {
+    fn repeated_slow_flush_counts_until_the_next_one_ends_or_a_minute_passes() {
         let (mut time, at) = (FlushTime::default(), Duration::from_secs);
         let (mut view, mut out) = (first_of_four(), Output::default());
         time.on_issued(1, at(0));
         time.on_issued(2, at(1));
         assert_eq!(time.get(at(2)), at(2));
-        view.now = at(3);
-        time.on_durable(2, &view, &mut out);
-        time.on_issued(2, at(3));
-        assert_eq!([62, 63].map(|now| time.get(at(now))), [at(3), at(0)]);
-        for seq in [3, 4] {
-            time.on_issued(seq, at(3));
+        let mut flush = |seq, seconds| {
+            time.on_issued(seq, view.now);
+            view.now += at(seconds);
             time.on_durable(seq, &view, &mut out);
-        }
-        assert_eq!((time.get(at(3)), out.sends.len()), (at(0), 2));
+            [59, 60].map(|later| time.get(view.now + at(later)).as_secs())
+        };
+        assert_eq!([flush(2, 3), flush(3, 3), flush(4, 20)], [[0, 0], [3, 0], [12, 0]]);
+        assert!((5..15).all(|seq| flush(seq, 0) == [0, 0]));
+        assert_eq!(out.sends.len(), 2 + usize::from(FAST_REPORTS));
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl Suspicion {
     /// A waiting change does not count if the proposed batch is itself a validator change.
     pub(super) fn suspects_proposer(&self, proposes_change: bool, view: &View) -> bool {
         let proposer = view.proposer_of(0);
-        let is_long = |wait: Wait| wait.proposer == proposer && wait.is_long(view.mark.height);
+        let is_long = |wait: Wait| wait.proposer == proposer && wait.is_long();
         let censors_frames = self.frames.is_some_and(|wait| is_long(wait) && wait.is_ongoing(view));
         let censors_change = !proposes_change && self.change.is_some_and(is_long);
         proposer != view.node && (censors_frames || censors_change)
@@ -101,8 +101,9 @@ impl Suspicion {
 struct Wait {
     since: Now,
     excused_until: Now,
-    /// When the work was last seen waiting.
+    /// When the work was last seen waiting, and the last decided height then.
     last: Now,
+    last_height: u64,
     /// The last decided height when the wait began.
     height: u64,
     proposer: NodeId,
@@ -111,14 +112,17 @@ struct Wait {
 impl Wait {
     /// Extends `known` if the proposer is unchanged, or else starts a new wait.
     fn extend(known: Option<Self>, view: &View) -> Self {
-        let (now, proposer) = (view.now, view.proposer_of(0));
+        let (now, height, proposer) = (view.now, view.mark.height, view.proposer_of(0));
         match known {
-            Some(known) if known.proposer == proposer => Self { last: now, ..known },
+            Some(known) if known.proposer == proposer => {
+                Self { last: now, last_height: height, ..known }
+            }
             _ => Self {
                 since: now,
                 excused_until: now + EXCUSED_FOR,
                 last: now,
-                height: view.mark.height,
+                last_height: height,
+                height,
                 proposer,
             },
         }
@@ -129,8 +133,8 @@ impl Wait {
     }
 
     /// Returns whether enough time and heights have passed to suspect the proposer.
-    fn is_long(&self, height: u64) -> bool {
-        self.last >= self.since + SUSPECT_AFTER && height >= self.height + HEIGHTS
+    fn is_long(&self) -> bool {
+        self.last >= self.since + SUSPECT_AFTER && self.last_height >= self.height + HEIGHTS
     }
 }
 
@@ -171,6 +175,8 @@ mod tests {
             suspicion.on_frames_waiting(&view);
             (view.now, view.mark.height) = (now, height);
             suspicion.on_frames_waiting(&view);
+            // The frames may not have waited for this height.
+            view.mark.height += 1;
             assert_eq!(suspicion.suspects_proposer(false, &view), is_suspect, "{now:?}, {height}");
         }
     }
@@ -187,6 +193,7 @@ mod tests {
                 excused_until: Now::ZERO,
                 since: Now::ZERO,
                 last: view.now,
+                last_height: HEIGHTS,
                 height: 0,
                 proposer,
             };
