@@ -595,7 +595,9 @@ impl<C: Responders> HostCore<C> {
         // Frames and checkpoints wait for the end of a job, which causes a turn.
         if !self.state.is_lent() {
             let Self { forwarder, batcher, pool, state, clock, .. } = self;
-            at = sooner(at, forwarder.wake_at(now, &demand, pool));
+            if needs_demand {
+                at = sooner(at, forwarder.wake_at(now, &demand, pool));
+            }
             at = sooner(at, batcher.wake_at(now, &demand, pool, state, clock));
         }
         if self.can_advance() {

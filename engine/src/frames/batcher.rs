@@ -194,6 +194,7 @@ impl Batcher {
     }
 
     /// Notifies the engine when frames or a deadline have waited for a batch for a while.
+    #[inline]
     pub(crate) fn notify_if_stalled(
         &mut self,
         now: Now,

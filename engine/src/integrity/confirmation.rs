@@ -92,6 +92,7 @@ impl Confirmation {
     }
 
     /// Returns how many batches may follow the one at `applied`.
+    #[inline]
     pub(super) fn room(&self, applied: Index) -> usize {
         let ahead =
             usize::try_from(applied.saturating_sub(self.confirmed.index)).unwrap_or(usize::MAX);
