@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_replicator::{GroupId, NodeId};
-use quorate_storage::{Pin, Summary};
+use quorate_storage::{PairReader, Pin};
 
 use super::format::{
     KEY_BYTES_MAX, PAIR_HEAD_BYTES, PIECE_BYTES, PIECE_HEAD_BYTES, PieceHead, Table,
@@ -48,8 +48,8 @@ struct Piece {
 }
 
 impl SnapshotPlan {
-    /// Builds the plan of a pinned checkpoint. This scans all pairs without copying them, so call
-    /// it on a thread that may block.
+    /// Builds the plan of a pinned checkpoint. This reads all pairs, so call it on a thread that
+    /// may block.
     ///
     /// # Errors
     ///
@@ -67,10 +67,15 @@ impl SnapshotPlan {
             mark: meta.mark.clone(),
         };
         let mut pieces = Pieces { at: head.encoded_bytes() as u64, ..Pieces::default() };
-        pin.scan_machine(|key, value| pieces.add(Table::Machine, key, value))?;
-        pin.scan_host(|key, value| pieces.add(Table::Host, key, value))?;
-        if pieces.summary != head.summary {
-            return Err(pin.damaged().into());
+        let tables =
+            [(Table::Machine, PairReader::machine(pin)), (Table::Host, PairReader::host(pin))];
+        for (table, mut reader) in tables {
+            while let Some((key, value)) = reader.next_pair()? {
+                pieces.add(table, key, value);
+            }
+            if !reader.is_intact() {
+                return Err(pin.damaged().into());
+            }
         }
         let (pieces, bytes) = pieces.finish()?;
         head.bytes = bytes;
@@ -181,17 +186,11 @@ struct Pieces {
     open: Option<Piece>,
     /// Where the next piece begins.
     at: u64,
-    /// The counts and digests of all pairs.
-    summary: Summary,
     failed: Option<SnapshotError>,
 }
 
 impl Pieces {
     fn add(&mut self, table: Table, key: &[u8], value: &[u8]) {
-        match table {
-            Table::Machine => self.summary.machine.add(key, value),
-            Table::Host => self.summary.host.add(key, value),
-        }
         let sizes =
             [("a key", key.len(), KEY_BYTES_MAX), ("a value", value.len(), VALUE_BYTES_MAX)];
         for (what, bytes, limit) in sizes {
