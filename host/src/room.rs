@@ -185,6 +185,9 @@ impl Room {
         let shares = |group: usize| self.log.shares(Group::new(group as u32));
         self.actions = policy::decide(&self.volume, &claims, shares);
         self.actions.counts_pages &= !self.has_databases;
+        self.actions.allows_rewrites &= !self.has_databases;
+        let stores = self.stores.iter().filter_map(Weak::upgrade);
+        stores.for_each(|store| store.allow_rewrites(self.actions.allows_rewrites));
         self.volume.snapshot_lacks = 0;
         self.log.set_limit(self.actions.limit);
         let interval = match self.actions.groups.len() {

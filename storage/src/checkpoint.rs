@@ -1,8 +1,9 @@
-//! Checkpoints: the state of a group at an index, in one incrementally updated file.
+//! Checkpoints: the state of a group at an index, in one file.
 //!
 //! ```text
 //!   write(meta, changed pairs) --transaction--> checkpoint/g0.redb <-- pin(): a fixed version
-//!                                                      ^
+//!     or, if most pages change: merge --> g0.new ------^
+//!                                                      |
 //!   stage() ... put ... finish(digests) --> g0.stage --+ install(): rename, sync the directory
 //!                                                      + recover(): the same after a crash, if
 //!                                                        the log was reset to this snapshot
@@ -27,6 +28,7 @@ mod order;
 mod page_sums;
 mod pin;
 mod reader;
+mod rewrite;
 mod scrub;
 mod seal;
 mod shrink;
@@ -61,10 +63,11 @@ use file::{
     Current, Paths, check_pages, exists, open_checked, open_checkpoint, open_database, prepare,
 };
 use first_error::FirstError;
-use pin::Pins;
+use order::{Change, last_by_key};
+use pin::{Pins, Table};
 use space::Measured;
 use stage::StageFile;
-use tables::{HOST, MACHINE, begin_durable, put_meta, put_pairs};
+use tables::{HOST, MACHINE, begin_durable, bytes_of, put_meta, put_pairs};
 
 /// Smaller files are not worth compacting.
 const COMPACT_BYTES_MIN: u64 = 1 << 20;
@@ -83,6 +86,16 @@ pub struct CheckpointWrite {
     pub host_pairs: Changes,
 }
 
+/// The last change of each key in key order, for each of the two tables.
+type SortedChanges<'a> = [(Table, Vec<&'a Change>); 2];
+
+impl CheckpointWrite {
+    fn sorted(&self) -> SortedChanges<'_> {
+        [(Table::Machine, &self.machine_pairs), (Table::Host, &self.host_pairs)]
+            .map(|(table, changes)| (table, last_by_key(changes)))
+    }
+}
+
 /// The checkpoints of a group.
 ///
 /// The file must have a single owner. Any thread may call any method; writes are serialized.
@@ -98,6 +111,7 @@ pub struct CheckpointStore {
     /// The bytes of pairs that writes have removed since the file was last found well used.
     freed_bytes: AtomicU64,
     measured: Mutex<Measured>,
+    may_rewrite: AtomicBool,
     pins: Pins,
     /// Whether a pin or the end of a process may have kept the last write from freeing the pages
     /// that it replaced.
@@ -156,6 +170,7 @@ impl CheckpointStore {
             // An earlier run may have removed any amount.
             freed_bytes: AtomicU64::new(u64::MAX / 2),
             measured: Mutex::default(),
+            may_rewrite: AtomicBool::new(false),
             pins: Pins::default(),
             has_held_pages: AtomicBool::new(current.latest.is_some()),
             stages: Arc::default(),
@@ -189,7 +204,7 @@ impl CheckpointStore {
         self.current().latest.as_ref().map(|&(_, summary)| summary).unwrap_or_default()
     }
 
-    /// Writes a checkpoint atomically, in one durable transaction.
+    /// Writes a checkpoint atomically and durably.
     ///
     /// # Errors
     ///
@@ -222,11 +237,15 @@ impl CheckpointStore {
             }
             summary = known;
         }
+        let (meta, changes) = (&write.meta, write.sorted());
+        if let Some(is_written) = self.rewrite_if_cheaper(meta, &changes, is_abandoned)? {
+            return Ok(is_written);
+        }
         let database = match database {
             Some(database) => database,
             None => self.create()?,
         };
-        let CheckpointWrite { meta, machine_pairs, host_pairs } = write;
+        let [(_, machine_pairs), (_, host_pairs)] = &changes;
 
         let written = self.first_error.run("write a checkpoint", || {
             planted!(IndexBeforeData, tables::commit_meta(&database, meta, &summary)?);
@@ -262,7 +281,7 @@ impl CheckpointStore {
             Err(CheckpointError::NoRoom { .. }) => self.reopen()?,
             Ok(false) | Err(_) => {}
         }
-        self.measure_after_write();
+        self.measure_after_write(bytes_of(&write.machine_pairs) + bytes_of(&write.host_pairs));
         written
     }
 
@@ -291,14 +310,7 @@ impl CheckpointStore {
     ///
     /// [`CheckpointError::Faulted`] if the disk failed, now or before.
     pub fn pin(&self) -> Result<Option<Pin>, CheckpointError> {
-        self.first_error.check()?;
-        let current = self.current();
-        let Some(latest) = current.latest.clone() else { return Ok(None) };
-        let database = Arc::clone(current.database.as_ref().expect("a checkpoint has a file"));
-        // The lock keeps `database` and `latest` together while a concurrent write commits.
-        let pin = Pin::new(database, latest, &self.paths.file, Arc::clone(&self.first_error))?;
-        self.pins.add(&pin);
-        Ok(Some(pin))
+        Ok(self.read_newest()?.inspect(|pin| self.pins.add(pin)))
     }
 
     /// Ends the pins of all checkpoints but the newest, so that the next write can reuse their
@@ -416,15 +428,17 @@ impl CheckpointStore {
         database: Arc<Database>,
         latest: (CheckpointMeta, Summary),
     ) -> Result<(), CheckpointError> {
+        // The old file has lost its name before the sync, so that error must not look retryable.
         self.disk
             .rename(path, &self.paths.file)
-            .and_then(|()| self.disk.sync_dir(CHECKPOINT_DIR))
-            .map_err(|error| self.first_error.fault("install a snapshot", error))?;
+            .and_then(|()| self.disk.sync_dir(CHECKPOINT_DIR).map_err(io::Error::other))
+            .map_err(|error| self.first_error.fault("replace a checkpoint", error))?;
         let current = Current { database: Some(database), latest: Some(latest) };
         // Closing a large file is slow, so it happens outside of the lock.
         let replaced = std::mem::replace(&mut *self.current(), current);
         drop(replaced);
         self.first_error.is_disk_full.store(false, Relaxed);
+        self.freed_bytes.store(0, Relaxed);
         self.measure_new_file(true);
         Ok(())
     }
@@ -433,7 +447,8 @@ impl CheckpointStore {
     ///
     /// Call this once, after opening the log and before any other use of the store. `reset` is the
     /// index of the log's last reset, if any. If it is above the newest checkpoint, this installs
-    /// the snapshot staged for it and returns `true`. Otherwise it removes any staged file.
+    /// the snapshot staged for it and returns `true`. Otherwise it removes any staged file. It also
+    /// removes the file of an interrupted rewrite.
     ///
     /// A read-only store reads the staged snapshot in place.
     ///
@@ -445,13 +460,15 @@ impl CheckpointStore {
         self.first_error.check()?;
         let current = self.current.get_mut().unwrap_or_else(PoisonError::into_inner);
         let newest = current.latest.as_ref().map_or(0, |(meta, _)| meta.index);
+        let remove = |path: &str| match self.mode {
+            CheckpointMode::Create => remove_if_exists(&*self.disk, path)
+                .map_err(CheckpointError::io(format!("remove {path}"))),
+            CheckpointMode::ReadOnly => Ok(()),
+        };
+        remove(&self.paths.new)?;
         let path = &self.paths.stage;
         let Some(reset) = reset.filter(|reset| *reset > newest) else {
-            if self.mode == CheckpointMode::Create {
-                remove_if_exists(&*self.disk, path)
-                    .map_err(CheckpointError::io(format!("remove {path}")))?;
-            }
-            return Ok(false);
+            return remove(path).map(|()| false);
         };
         let lost = |found: String| CheckpointError::NoSnapshot {
             reset,

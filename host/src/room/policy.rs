@@ -9,7 +9,7 @@
 //! Only a checkpoint lets a node trim its log, so the *reserve* for the next checkpoints comes
 //! first, and the log gets the rest. As the slack shrinks, these yield in order:
 //!
-//! 1. Surplus spares, and files outside the log and the checkpoints.
+//! 1. Surplus spares, rewrites of checkpoint files, and all other files.
 //! 2. The distance between two checkpoints.
 //! 3. Pins on older checkpoints.
 //! 4. The oldest log, whether a peer or a backup needs it. Retained log yields only if the
@@ -75,6 +75,8 @@ pub(crate) struct Actions {
     pub(crate) groups: Vec<GroupActions>,
     /// Whether each checkpoint must first revoke the pins on older ones.
     pub(crate) revokes_pins: bool,
+    /// Whether a checkpoint may go into a new file. The reserve covers only a write in the old one.
+    pub(crate) allows_rewrites: bool,
     /// Whether the estimates of the checkpoints must be exact.
     pub(crate) counts_pages: bool,
     /// Whether there may be room for writes once checkpoints cover the log.
@@ -90,6 +92,8 @@ pub(crate) struct GroupActions {
     pub(crate) trim_through: Index,
     /// Whether a newer checkpoint should take the place of the one that does not fit.
     pub(crate) supersedes: bool,
+    /// Whether the pins on older checkpoints must end now, because they may hold a replaced file.
+    pub(crate) revokes_pins: bool,
 }
 
 /// Decides for all groups of a node. `shares` returns where the log of a group is. It is called
@@ -105,6 +109,7 @@ pub(crate) fn decide(
         limit: budget.limit(release),
         groups: Vec::new(),
         revokes_pins: budget.revokes_pins(),
+        allows_rewrites: budget.allows_rewrites(),
         counts_pages: volume.capacity.is_some() && !budget.is_roomy,
         checkpoints_suffice: false,
         allows_essential: log.spares >= spares.saturating_sub(1).min(1),
@@ -160,7 +165,9 @@ pub(crate) fn decide(
         };
         let Claim { core, file, .. } = group.claim;
         let supersedes = file.is_disk_full && core.is_checkpoint_outdated;
-        GroupActions { urgency, trim_through: through.min(group.yields_through), supersedes }
+        let revokes_pins = file.is_pinned && is_refusing && !actions.checkpoints_suffice;
+        let trim_through = through.min(group.yields_through);
+        GroupActions { urgency, trim_through, supersedes, revokes_pins }
     };
     actions.groups = groups.iter().map(for_group).collect();
     actions
@@ -351,6 +358,12 @@ impl<'a> Budget<'a> {
         let spent = growth.saturating_add(uncovered * self.volume.segment_bytes);
         let left_for_growth = self.log_room.saturating_sub(self.least_log_bytes());
         by_share(spent, self.slack(held)).max(by_share(growth, left_for_growth))
+    }
+
+    /// A new file fits into the reserve and the size of the old one. That may stay under a pin, and
+    /// may then cost the log at most half of its slack.
+    const fn allows_rewrites(&self) -> bool {
+        self.files < self.slack(self.volume.log.segments + SLACK_SEGMENTS) / 2
     }
 
     /// A file keeps the pages that it gains under a pin. They must fit beside the present log and

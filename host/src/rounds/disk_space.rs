@@ -85,8 +85,13 @@ impl Rounds {
         {
             worker.submit(CheckpointWork::CountPages);
         }
-        for (group, _) in actions.groups.iter().enumerate().filter(|(_, it)| it.supersedes) {
-            worker.submit(CheckpointWork::Supersede(group));
+        for (group, action) in actions.groups.iter().enumerate() {
+            if action.revokes_pins {
+                worker.submit(CheckpointWork::RevokePins(group));
+            }
+            if action.supersedes {
+                worker.submit(CheckpointWork::Supersede(group));
+            }
         }
         if self.full && self.shared.inbox.is_lockstep() {
             worker.submit(CheckpointWork::Retry);

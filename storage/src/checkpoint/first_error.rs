@@ -51,6 +51,14 @@ impl FirstError {
         CheckpointError::Faulted { cause: Arc::clone(self.cause.get_or_init(cause)) }
     }
 
+    /// Records the failure of another file of the same store.
+    pub(super) fn adopt(&self, error: CheckpointError) -> CheckpointError {
+        if let CheckpointError::Faulted { cause } = &error {
+            self.cause.get_or_init(|| Arc::clone(cause));
+        }
+        error
+    }
+
     /// Runs an operation and records its failure. Also catches redb's panics on corrupt pages.
     pub(super) fn run<T>(
         &self,

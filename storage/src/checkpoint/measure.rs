@@ -1,5 +1,6 @@
 //! Measures the file of a store.
 
+use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{MutexGuard, PoisonError, TryLockError};
 
@@ -15,12 +16,16 @@ impl CheckpointStore {
         CheckpointSpace { file_bytes, tree_bytes, is_pinned: self.pins.any(), is_disk_full }
     }
 
-    /// Like [`space`](Self::space), but first measures a file that is being written.
+    /// Like [`space`](Self::space), but first measures a file that is being written. A new file
+    /// that a write is building counts, too.
     pub fn measure(&self) -> CheckpointSpace {
-        if matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock)) {
-            self.measure_file();
+        if !matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock)) {
+            return self.space();
         }
-        self.space()
+        self.measure_file();
+        let mut space = self.space();
+        space.file_bytes += self.allocated_bytes(&self.paths.new).unwrap_or(0);
+        space
     }
 
     /// Counts the pages of the newest checkpoint, unless they are known. This reads all of them.
@@ -34,7 +39,8 @@ impl CheckpointStore {
         {
             let tree_bytes = pin.tree_bytes()?;
             let measured = &mut *self.measured();
-            (measured.tree_bytes, measured.is_stale) = (tree_bytes, false);
+            (measured.tree_bytes, measured.written_bytes, measured.is_stale) =
+                (tree_bytes, 0, false);
         }
         Ok(())
     }
@@ -46,20 +52,31 @@ impl CheckpointStore {
         let Some(sums) = sums else { return };
         self.measure_file();
         let measured = &mut *self.measured();
-        (measured.tree_bytes, measured.is_stale) = (sums.touched_bytes(), is_written);
+        (measured.tree_bytes, measured.written_bytes) = (sums.touched_bytes(), 0);
+        measured.is_stale = is_written;
     }
 
-    pub(super) fn measure_after_write(&self) {
+    pub(super) fn measure_after_write(&self, bytes: u64) {
         self.measure_file();
-        self.measured().is_stale = true;
+        let measured = &mut *self.measured();
+        (measured.written_bytes, measured.is_stale) = (measured.written_bytes + bytes, true);
+    }
+
+    /// Returns about how large the tree is at most, without counting its pages.
+    pub(super) fn tree_bytes_max(&self) -> u64 {
+        let Measured { file_bytes, tree_bytes, written_bytes, .. } = *self.measured();
+        file_bytes.min(tree_bytes + written_bytes)
     }
 
     fn measure_file(&self) {
-        let file = self.disk.open(&self.paths.file, OpenMode::Read);
         // The last size stays if the file cannot be opened now.
-        if let Ok(bytes) = file.and_then(|it| it.allocated_bytes()) {
+        if let Ok(bytes) = self.allocated_bytes(&self.paths.file) {
             self.measured().file_bytes = bytes;
         }
+    }
+
+    fn allocated_bytes(&self, path: &str) -> io::Result<u64> {
+        self.disk.open(path, OpenMode::Read)?.allocated_bytes()
     }
 
     fn measured(&self) -> MutexGuard<'_, Measured> {

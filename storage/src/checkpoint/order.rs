@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 /// A key with its new value, or `None` for a deletion.
-type Change = (Bytes, Option<Bytes>);
+pub(super) type Change = (Bytes, Option<Bytes>);
 
 /// How many bytes of each key one pass compares.
 const PIECE_BYTES: usize = 15;

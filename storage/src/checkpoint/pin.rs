@@ -16,7 +16,7 @@ use super::tables::{HOST, MACHINE, META, META_KEY};
 use crate::Index;
 
 /// One of the two tables of pairs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
     Machine,
     Host,
@@ -219,7 +219,7 @@ impl Pin {
         })
     }
 
-    pub(super) fn read(
+    fn read(
         &self,
         table: Table,
         from: Bound<&[u8]>,

@@ -4,10 +4,8 @@ use std::ops::Bound;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
-
 use super::pin::Table;
-use super::{CheckpointError, CheckpointStore, Pin, Stage, Staged};
+use super::{CheckpointError, CheckpointStore, Pin};
 use crate::OpenMode;
 
 /// Smaller files stay as they are.
@@ -18,8 +16,6 @@ const WASTE_FACTOR: u64 = 8;
 
 /// What the B-tree adds to a pair.
 const PAIR_OVERHEAD_BYTES: usize = 8;
-
-const CHUNK_BYTES: usize = 1 << 20;
 
 impl CheckpointStore {
     /// Copies the pairs into a new file if they fill less than an eighth of the present one.
@@ -32,28 +28,19 @@ impl CheckpointStore {
     /// As [`write`](Self::write). The store goes on if only the new file has failed.
     pub fn shrink(&self, is_abandoned: &dyn Fn() -> bool) -> Result<bool, CheckpointError> {
         let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(pin) = self.pin()? else { return Ok(false) };
+        let Some(pin) = self.read_newest()? else { return Ok(false) };
         let file = self.disk.open(&self.paths.file, OpenMode::Read).and_then(|it| it.len());
         let bytes = file.map_err(CheckpointError::io(format!("measure {}", self.paths.file)))?;
         // Measuring reads pairs, so it waits until enough of them have gone.
         if bytes < FILE_BYTES_MIN || self.freed_bytes.load(Relaxed) < bytes / WASTE_FACTOR / 4 {
             return Ok(false);
         }
-        let is_wasteful = is_smaller_than(&pin, bytes / WASTE_FACTOR)?;
-        if is_wasteful {
-            let mut draft = self.draft()?;
-            for table in [Table::Machine, Table::Host] {
-                copy(&pin, table, &mut draft, is_abandoned)?;
-            }
-            if is_abandoned() {
-                return Ok(false);
-            }
-            let Staged { database, meta, summary, file } =
-                draft.finish(pin.meta().clone(), pin.summary())?;
-            self.activate(&file.path, database, (meta, summary))?;
+        if !is_smaller_than(&pin, bytes / WASTE_FACTOR)? {
+            self.freed_bytes.store(0, Relaxed);
+            return Ok(false);
         }
-        self.freed_bytes.store(0, Relaxed);
-        Ok(is_wasteful)
+        let unchanged = [Table::Machine, Table::Host].map(|table| (table, Vec::new()));
+        self.rewrite(&pin, pin.meta(), &unchanged, is_abandoned)
     }
 }
 
@@ -66,24 +53,4 @@ fn is_smaller_than(pin: &Pin, limit: u64) -> Result<bool, CheckpointError> {
         })?;
     }
     Ok(bytes < limit)
-}
-
-fn copy(
-    pin: &Pin,
-    table: Table,
-    to: &mut Stage,
-    is_abandoned: &dyn Fn() -> bool,
-) -> Result<(), CheckpointError> {
-    let mut from = Bound::<Bytes>::Unbounded;
-    while !is_abandoned() {
-        let pairs = pin.read(table, from.as_ref().map(|it| &it[..]), usize::MAX, CHUNK_BYTES)?;
-        let Some((last, _)) = pairs.last() else { break };
-        from = Bound::Excluded(last.clone());
-        let changes = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        match table {
-            Table::Machine => to.put(changes, Vec::new())?,
-            Table::Host => to.put(Vec::new(), changes)?,
-        }
-    }
-    Ok(())
 }

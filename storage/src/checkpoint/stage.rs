@@ -2,17 +2,16 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
-
 use super::database::Database;
 use super::error::CheckpointError;
 use super::file::create_database;
 use super::first_error::FirstError;
 use super::meta::CheckpointMeta;
+use super::order::last_by_key;
 use super::pin::Pin;
 use super::seal::Seal;
 use super::summary::Summary;
-use super::tables::{Changes, HOST, MACHINE, commit_meta, put_pairs};
+use super::tables::{Changes, HOST, MACHINE, bytes_of, commit_meta, put_pairs};
 use crate::disk::remove_if_exists;
 use crate::{CHECKPOINT_DIR, Disk, OpenMode};
 
@@ -30,6 +29,9 @@ pub struct Stage {
     since_commit: u64,
 }
 
+/// What has failed, for an error. The file may also be for an export or a rewrite.
+const WRITE: &str = "write a new checkpoint file";
+
 /// Bytes of pairs between durable commits. Bounds redb's in-memory list of non-durable pages.
 const COMMIT_INTERVAL_BYTES: u64 = 64 << 20;
 
@@ -44,9 +46,8 @@ impl Stage {
         let first_error = FirstError::default();
         let opened = remove_if_exists(&*file.disk, &file.path)
             .and_then(|()| file.disk.open(&file.path, OpenMode::CreateNew))
-            .map_err(|error| first_error.fault("stage a snapshot", error))?;
-        let database =
-            first_error.run("stage a snapshot", || create_database(opened, cache_bytes))?;
+            .map_err(|error| first_error.fault(WRITE, error))?;
+        let database = first_error.run(WRITE, || create_database(opened, cache_bytes))?;
         Ok(Self { database, file, first_error, summary: Summary::default(), since_commit: 0 })
     }
 
@@ -59,22 +60,17 @@ impl Stage {
     pub fn put(&mut self, machine: Changes, host: Changes) -> Result<(), CheckpointError> {
         self.first_error.check()?;
         let (database, summary) = (&self.database, &mut self.summary);
-        let bytes_of = |changes: &Changes| -> u64 {
-            let bytes = |(key, value): &(Bytes, Option<Bytes>)| {
-                key.len() + value.as_ref().map_or(0, Bytes::len)
-            };
-            changes.iter().map(bytes).sum::<usize>() as u64
-        };
         self.since_commit += bytes_of(&machine) + bytes_of(&host);
         let is_due = self.since_commit >= COMMIT_INTERVAL_BYTES;
         if is_due {
             self.since_commit = 0;
         }
-        self.first_error.run("stage a snapshot", || {
+        self.first_error.run(WRITE, || {
             let mut transaction = database.begin_write()?;
             if !is_due {
                 transaction.set_durability(redb::Durability::None)?;
             }
+            let [machine, host] = [&machine, &host].map(|it| last_by_key(it));
             put_pairs(&transaction, MACHINE, &machine, &mut summary.machine, &|| false)?;
             put_pairs(&transaction, HOST, &host, &mut summary.host, &|| false)?;
             transaction.commit()?;
@@ -105,7 +101,7 @@ impl Stage {
             );
             return Err(CheckpointError::Mismatch { what });
         }
-        first_error.run("stage a snapshot", || {
+        first_error.run(WRITE, || {
             commit_meta(&database, &meta, &summary)?;
             database.settle()?;
             // The file name must survive a crash, too.

@@ -30,4 +30,12 @@ impl Tally {
         self.pairs += 1;
         self.digest = digest.to_bytes();
     }
+
+    /// Removes a pair. A corrupt file can have more of them than its tally.
+    pub(super) fn remove(&mut self, key: &[u8], value: &[u8]) {
+        let mut digest = Digest::from_bytes(self.digest);
+        digest.subtract(key, value);
+        self.pairs = self.pairs.saturating_sub(1);
+        self.digest = digest.to_bytes();
+    }
 }

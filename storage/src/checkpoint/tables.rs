@@ -5,9 +5,8 @@ use std::ops::Bound;
 use bytes::Bytes;
 use redb::{Durability, ReadableTable as _, TableDefinition, WriteTransaction};
 
-use super::digest::Digest;
 use super::meta::{CheckpointMeta, encode_meta};
-use super::order::last_by_key;
+use super::order::Change;
 use super::summary::{Summary, Tally};
 
 /// Changed keys with their new values, or `None` for a deletion. The last change of a key wins.
@@ -40,31 +39,35 @@ pub(super) fn create_tables(database: &redb::Database) -> Result<(), redb::Error
     Ok(transaction.commit()?)
 }
 
-/// Applies changes in key order, which is fastest for a B-tree, and updates the tally. Returns by
-/// how many bytes the replaced and removed pairs have shrunk.
+/// Returns the size of the keys and values.
+pub(super) fn bytes_of(changes: &Changes) -> u64 {
+    let bytes = |(key, value): &Change| key.len() + value.as_ref().map_or(0, Bytes::len);
+    changes.iter().map(bytes).sum::<usize>() as u64
+}
+
+/// Applies changes with rising keys, and updates the tally. Returns by how many bytes the replaced
+/// and removed pairs have shrunk.
 pub(super) fn put_pairs(
     transaction: &WriteTransaction,
     table: Pairs,
-    changes: &Changes,
+    changes: &[&Change],
     tally: &mut Tally,
     is_abandoned: &dyn Fn() -> bool,
 ) -> Result<u64, redb::Error> {
-    let (mut digest, mut freed) = (Digest::from_bytes(tally.digest), 0);
+    let mut freed = 0;
     let mut table = transaction.open_table(table)?;
     let last = table.last()?.map(|(key, _)| key.value().to_vec());
-    let mut changes = last_by_key(changes).into_iter().take_while(|_| !is_abandoned()).peekable();
+    let mut changes = changes.iter().take_while(|_| !is_abandoned()).peekable();
     while let Some((key, value)) = changes.next_if(|(key, _)| Some(&key[..]) <= last.as_deref()) {
         let old = match value {
             Some(value) => {
-                digest.add(key, value);
-                tally.pairs += 1;
+                tally.add(key, value);
                 table.insert(&key[..], &value[..])?
             }
             None => table.remove(&key[..])?,
         };
         if let Some(old) = old {
-            digest.subtract(key, old.value());
-            tally.pairs -= 1;
+            tally.remove(key, old.value());
             let bytes = old.value().len();
             freed +=
                 value.as_ref().map_or(key.len() + bytes, |new| bytes.saturating_sub(new.len()));
@@ -73,12 +76,10 @@ pub(super) fn put_pairs(
     // A cursor appends faster, and a snapshot consists of nothing else.
     let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
     for (key, value) in changes.filter_map(|(key, value)| Some((key, value.as_ref()?))) {
-        digest.add(key, value);
-        tally.pairs += 1;
+        tally.add(key, value);
         end.insert_before(&key[..], &value[..])?;
     }
     end.close()?;
-    tally.digest = digest.to_bytes();
     Ok(freed as u64)
 }
 

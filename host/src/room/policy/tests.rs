@@ -119,6 +119,20 @@ fn pin_stays_while_the_pages_that_it_holds_fit() {
 }
 
 #[test]
+fn file_is_rewritten_only_if_the_old_one_may_stay_beside_the_log() {
+    let allows = |room, segments| Node::new(room, segments, 0).decide().allows_rewrites;
+    assert_eq!([allows(19, 2), allows(18, 2), allows(19, 3)], [true, false, false]);
+}
+
+#[test]
+fn pins_yield_before_writes_are_refused() {
+    let revokes =
+        |node: Node| node.with(|_, it| it.file.is_pinned = true).decide().groups[0].revokes_pins;
+    assert!(revokes(Node::new(5, 1, 0)));
+    assert!(!revokes(Node::new(9, 10, 0)), "the next checkpoint makes room");
+}
+
+#[test]
 fn only_the_groups_in_the_oldest_segment_give_up_log() {
     let Node { mut volume, claim } = Node::new(13, 10, 90);
     volume.capacity = volume.capacity.map(|bytes| bytes + claim.peak());

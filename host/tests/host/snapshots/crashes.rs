@@ -111,7 +111,7 @@ async fn receiver_reports_a_full_disk_and_recovers() {
     disk.set_capacity(Some(disk.used() + (100 << 10)));
     from.send(&to, 8);
     let refused = from.sent().await.unwrap_err();
-    assert!(refused.contains("could not stage a snapshot"), "{refused}");
+    assert!(refused.contains("could not write a new checkpoint file"), "{refused}");
     // The partial snapshot is removed, and local checkpoints still work.
     assert!(!disk.files().contains_key("checkpoint/g0.stage"));
     to.write(2, pairs(4, 5, 50));
