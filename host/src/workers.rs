@@ -313,8 +313,14 @@ impl Checkpoints {
             true => store_position(store, &write).map(|()| true),
             false => store.write_unless(&write, &is_abandoned),
         };
+        let was_full = store.space().is_disk_full;
         let stored = contained(|| match attempt() {
-            Err(CheckpointError::NoRoom { .. }) => Ok(false),
+            Err(error @ CheckpointError::NoRoom { .. }) => {
+                if !was_full {
+                    tracing::warn!("the checkpoint of g{group} waits, and its log grows: {error}");
+                }
+                Ok(false)
+            }
             // Memory may have the only copy of the state, so the group must not stop. The scrub
             // reports the damage.
             Err(_) if store.damage().is_some() => Ok(false),

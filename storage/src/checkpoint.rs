@@ -67,7 +67,7 @@ use order::{Change, last_by_key};
 use pin::{Pins, Table};
 use space::Measured;
 use stage::StageFile;
-use tables::{HOST, MACHINE, begin_durable, bytes_of, put_meta, put_pairs};
+use tables::{HOST, MACHINE, Resized, begin_durable, put_meta, put_pairs};
 
 /// Smaller files are not worth compacting.
 const COMPACT_BYTES_MIN: u64 = 1 << 20;
@@ -247,6 +247,7 @@ impl CheckpointStore {
         };
         let [(_, machine_pairs), (_, host_pairs)] = &changes;
 
+        let mut resized = Resized::default();
         let written = self.first_error.run("write a checkpoint", || {
             planted!(IndexBeforeData, tables::commit_meta(&database, meta, &summary)?);
             // Only a commit frees held pages, and the write below must be able to reuse them.
@@ -255,9 +256,8 @@ impl CheckpointStore {
             }
             let transaction = begin_durable(&database)?;
             let Summary { machine, host } = &mut summary;
-            let freed = put_pairs(&transaction, MACHINE, machine_pairs, machine, is_abandoned)?
-                + put_pairs(&transaction, HOST, host_pairs, host, is_abandoned)?;
-            self.freed_bytes.fetch_add(freed, Relaxed);
+            put_pairs(&transaction, MACHINE, machine_pairs, (machine, &mut resized), is_abandoned)?;
+            put_pairs(&transaction, HOST, host_pairs, (host, &mut resized), is_abandoned)?;
             if is_abandoned() {
                 transaction.abort()?;
                 return Ok(false);
@@ -272,6 +272,8 @@ impl CheckpointStore {
             Ok(true) => {
                 self.first_error.is_disk_full.store(false, Relaxed);
                 self.current().latest = Some((meta.clone(), summary));
+                self.freed_bytes.fetch_add(resized.freed_bytes, Relaxed);
+                self.record_growth(resized.net_bytes);
                 match self.first_error.run("write a checkpoint", || database.settle()) {
                     // The checkpoint is durable, and the log that it frees may end the shortage.
                     Err(CheckpointError::NoRoom { .. }) => self.reopen()?,
@@ -281,7 +283,7 @@ impl CheckpointStore {
             Err(CheckpointError::NoRoom { .. }) => self.reopen()?,
             Ok(false) | Err(_) => {}
         }
-        self.measure_after_write(bytes_of(&write.machine_pairs) + bytes_of(&write.host_pairs));
+        self.measure_after_write();
         written
     }
 

@@ -86,7 +86,7 @@ pub enum CheckpointError {
     /// and the operation can be retried. Reads through existing pins may fail.
     #[error(
         "could not {what} because the disk is full or too many files are open: enlarge the volume, \
-         delete files outside the data directory, or raise the limit on open files"
+         delete files outside the data directory, or raise the limits on open files and file size"
     )]
     NoRoom {
         /// The operation that failed.

@@ -39,8 +39,7 @@ impl CheckpointStore {
         {
             let tree_bytes = pin.tree_bytes()?;
             let measured = &mut *self.measured();
-            (measured.tree_bytes, measured.written_bytes, measured.is_stale) =
-                (tree_bytes, 0, false);
+            (measured.tree_bytes, measured.grown_bytes, measured.is_stale) = (tree_bytes, 0, false);
         }
         Ok(())
     }
@@ -52,20 +51,23 @@ impl CheckpointStore {
         let Some(sums) = sums else { return };
         self.measure_file();
         let measured = &mut *self.measured();
-        (measured.tree_bytes, measured.written_bytes) = (sums.touched_bytes(), 0);
+        (measured.tree_bytes, measured.grown_bytes) = (sums.touched_bytes(), 0);
         measured.is_stale = is_written;
     }
 
-    pub(super) fn measure_after_write(&self, bytes: u64) {
+    pub(super) fn measure_after_write(&self) {
         self.measure_file();
-        let measured = &mut *self.measured();
-        (measured.written_bytes, measured.is_stale) = (measured.written_bytes + bytes, true);
+        self.measured().is_stale = true;
     }
 
-    /// Returns about how large the tree is at most, without counting its pages.
-    pub(super) fn tree_bytes_max(&self) -> u64 {
-        let Measured { file_bytes, tree_bytes, written_bytes, .. } = *self.measured();
-        file_bytes.min(tree_bytes + written_bytes)
+    pub(super) fn record_growth(&self, bytes: i64) {
+        self.measured().grown_bytes += bytes;
+    }
+
+    /// Estimates the size of the tree, without counting its pages.
+    pub(super) fn estimated_tree_bytes(&self) -> u64 {
+        let Measured { tree_bytes, grown_bytes, .. } = *self.measured();
+        tree_bytes.saturating_add_signed(grown_bytes)
     }
 
     fn measure_file(&self) {

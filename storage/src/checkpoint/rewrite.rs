@@ -50,7 +50,7 @@ impl CheckpointStore {
             return Ok(None);
         }
         // A transaction that fits into the cache writes each page once.
-        let cost_min = self.tree_bytes_max().max(TOUCH_COST * self.cache_bytes as u64);
+        let cost_min = self.estimated_tree_bytes().max(TOUCH_COST * self.cache_bytes as u64);
         let rewritten = || match self.read_newest()? {
             Some(old) if cost_in_place(&old, changes)? >= cost_min => {
                 self.rewrite(&old, meta, changes, is_abandoned).map(Some)

@@ -49,8 +49,8 @@ impl CheckpointSpace {
 pub(super) struct Measured {
     pub(super) file_bytes: u64,
     pub(super) tree_bytes: u64,
-    /// The size of the changes since `tree_bytes` was counted.
-    pub(super) written_bytes: u64,
+    /// By how much the pairs have grown since `tree_bytes` was counted.
+    pub(super) grown_bytes: i64,
     /// Whether a checkpoint was written since `tree_bytes` was counted.
     pub(super) is_stale: bool,
 }

@@ -7,11 +7,11 @@ use super::error::CheckpointError;
 use super::file::create_database;
 use super::first_error::FirstError;
 use super::meta::CheckpointMeta;
-use super::order::last_by_key;
+use super::order::{Change, last_by_key};
 use super::pin::Pin;
 use super::seal::Seal;
 use super::summary::Summary;
-use super::tables::{Changes, HOST, MACHINE, bytes_of, commit_meta, put_pairs};
+use super::tables::{Changes, HOST, MACHINE, Resized, commit_meta, put_pairs};
 use crate::disk::remove_if_exists;
 use crate::{CHECKPOINT_DIR, Disk, OpenMode};
 
@@ -60,7 +60,8 @@ impl Stage {
     pub fn put(&mut self, machine: Changes, host: Changes) -> Result<(), CheckpointError> {
         self.first_error.check()?;
         let (database, summary) = (&self.database, &mut self.summary);
-        self.since_commit += bytes_of(&machine) + bytes_of(&host);
+        let bytes = |(key, value): &Change| key.len() + value.as_ref().map_or(0, |it| it.len());
+        self.since_commit += machine.iter().chain(&host).map(bytes).sum::<usize>() as u64;
         let is_due = self.since_commit >= COMMIT_INTERVAL_BYTES;
         if is_due {
             self.since_commit = 0;
@@ -71,8 +72,9 @@ impl Stage {
                 transaction.set_durability(redb::Durability::None)?;
             }
             let [machine, host] = [&machine, &host].map(|it| last_by_key(it));
-            put_pairs(&transaction, MACHINE, &machine, &mut summary.machine, &|| false)?;
-            put_pairs(&transaction, HOST, &host, &mut summary.host, &|| false)?;
+            let resized = &mut Resized::default();
+            put_pairs(&transaction, MACHINE, &machine, (&mut summary.machine, resized), &|| false)?;
+            put_pairs(&transaction, HOST, &host, (&mut summary.host, resized), &|| false)?;
             transaction.commit()?;
             Ok(())
         })

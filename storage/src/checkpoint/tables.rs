@@ -39,22 +39,31 @@ pub(super) fn create_tables(database: &redb::Database) -> Result<(), redb::Error
     Ok(transaction.commit()?)
 }
 
-/// Returns the size of the keys and values.
-pub(super) fn bytes_of(changes: &Changes) -> u64 {
-    let bytes = |(key, value): &Change| key.len() + value.as_ref().map_or(0, Bytes::len);
-    changes.iter().map(bytes).sum::<usize>() as u64
+/// How writes have changed the size of the pairs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Resized {
+    /// The size of the new pairs, less that of the replaced and removed ones.
+    pub(super) net_bytes: i64,
+    /// By how much the replaced and removed pairs have shrunk.
+    pub(super) freed_bytes: u64,
 }
 
-/// Applies changes with rising keys, and updates the tally. Returns by how many bytes the replaced
-/// and removed pairs have shrunk.
+impl Resized {
+    fn record(&mut self, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
+        let [old, new] = [old, new].map(|it| it.map_or(0, |value| key.len() + value.len()));
+        self.net_bytes += new as i64 - old as i64;
+        self.freed_bytes += old.saturating_sub(new) as u64;
+    }
+}
+
+/// Applies changes with rising keys, and updates `tally` and `resized`.
 pub(super) fn put_pairs(
     transaction: &WriteTransaction,
     table: Pairs,
     changes: &[&Change],
-    tally: &mut Tally,
+    (tally, resized): (&mut Tally, &mut Resized),
     is_abandoned: &dyn Fn() -> bool,
-) -> Result<u64, redb::Error> {
-    let mut freed = 0;
+) -> Result<(), redb::Error> {
     let mut table = transaction.open_table(table)?;
     let last = table.last()?.map(|(key, _)| key.value().to_vec());
     let mut changes = changes.iter().take_while(|_| !is_abandoned()).peekable();
@@ -66,21 +75,20 @@ pub(super) fn put_pairs(
             }
             None => table.remove(&key[..])?,
         };
+        let old = old.as_ref().map(|it| it.value());
         if let Some(old) = old {
-            tally.remove(key, old.value());
-            let bytes = old.value().len();
-            freed +=
-                value.as_ref().map_or(key.len() + bytes, |new| bytes.saturating_sub(new.len()));
+            tally.remove(key, old);
         }
+        resized.record(key, old, value.as_deref());
     }
     // A cursor appends faster, and a snapshot consists of nothing else.
     let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
     for (key, value) in changes.filter_map(|(key, value)| Some((key, value.as_ref()?))) {
         tally.add(key, value);
+        resized.record(key, None, Some(value));
         end.insert_before(&key[..], &value[..])?;
     }
-    end.close()?;
-    Ok(freed as u64)
+    Ok(end.close()?)
 }
 
 pub(super) fn put_meta(

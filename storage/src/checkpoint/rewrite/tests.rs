@@ -79,6 +79,20 @@ fn file_is_rewritten_only_if_most_of_its_pages_would_change() {
 }
 
 #[test]
+fn choice_follows_the_size_of_the_pairs_and_not_that_of_the_file() {
+    let disk = filled();
+    let store = open(&disk);
+    let pin = store.pin().unwrap();
+    (0..50).for_each(|_| assert!(!is_rewritten(&disk, &store, puts(2, 0..KEYS / 10))));
+    drop(pin);
+    assert!(is_rewritten(&disk, &store, scattered()));
+    store.allow_rewrites(false);
+    store.write(puts(2, KEYS..10 * KEYS)).unwrap();
+    store.allow_rewrites(true);
+    assert!(!is_rewritten(&disk, &store, scattered()), "the same keys are now few");
+}
+
+#[test]
 fn rewrite_returns_the_room_for_a_second_tree_and_leaves_pins_readable() {
     let disk = filled();
     let store = open(&disk);
