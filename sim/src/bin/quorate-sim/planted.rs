@@ -145,6 +145,7 @@ fn first_of(bug: Bug, subject: Subject) -> u64 {
         (Bug::SnapshotNotRequested | Bug::PageAfterDecline | Bug::RouteNotConfirmed, _) => 100,
         (Bug::DamageIsTornTail, _) => 1200,
         (Bug::SubscriptionGap, _) => 800,
+        (Bug::NeverWakes, _) => 2000,
         (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,
         (_, Subject::LocalDatabase | Subject::Databases | Subject::Forming) => 0,
         (_, Subject::Mistakes | Subject::ValidatorMistakes) => 0,
