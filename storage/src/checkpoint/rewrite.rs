@@ -143,7 +143,7 @@ fn merge(
         to.push(key.clone(), value.clone());
     };
     old.visit(to.table, Bound::Unbounded, |key, value| {
-        while let Some(added) = changes.next_if(|(changed, _)| to.goes_on && changed < &key) {
+        while let Some(added) = changes.next_if(|(changed, _)| to.goes_on && changed < key) {
             apply(added, tally, &mut to);
         }
         match changes.next_if(|(changed, _)| changed == key) {
