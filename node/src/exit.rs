@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use quorate::access::{Denial, DenialKind};
 use quorate::{ErrorKind, frozen_text};
+use quorate_setup::SetupError;
 
 /// The exit codes. Scripts depend on these numbers; `--help` and docs/cli.md list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +101,16 @@ impl Failure {
                 ),
             },
             _ => Self { exit: Exit::Service, message },
+        }
+    }
+}
+
+impl From<SetupError> for Failure {
+    fn from(error: SetupError) -> Self {
+        match error {
+            SetupError::NotEmpty(_) => Self::usage(format!("{error} with --out")),
+            SetupError::System(_) => Self::service(error),
+            _ => Self::usage(error),
         }
     }
 }

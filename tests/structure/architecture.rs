@@ -50,6 +50,10 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
             allowed.extend(["quorate-events", "quorate-lock", "quorate-state", "quorate-watch"]);
             allowed.extend(NETWORK);
         }
+        "quorate-setup" => {
+            allowed.extend(["quorate-certificate", "quorate-driver-quorum", "quorate-replicator"]);
+            allowed.push("quorate-transport-network");
+        }
         "quorate-transport-quic" | "quorate-transport-tcp" => {
             allowed.extend(["quorate-replicator", "quorate-transport-network"]);
         }
@@ -66,6 +70,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-state",
                 "quorate-watch",
                 "quorate-client",
+                "quorate-setup",
                 "quorate-certificate",
                 "quorate-driver-api",
                 "quorate-driver-local",
@@ -81,7 +86,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "quorate-backup" => allowed.extend(["quorate", "quorate-objects"]),
         "quorate-node" => {
             allowed.extend(["quorate", "quorate-backup", "quorate-http", "quorate-json"]);
-            allowed.extend(["quorate-etcd-gateway", "quorate-objects"]);
+            allowed.extend(["quorate-etcd-gateway", "quorate-objects", "quorate-setup"]);
         }
         // Development tools may use the crates below the facade.
         "quorate-sim" | "quorate-conformance" => {

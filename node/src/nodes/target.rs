@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use quorate::tls::CertificateInfo;
 use quorate::{Client, ClientConfig, ClientError, Config, Kv, Replicator};
+use quorate_setup::Address;
+use quorate_setup::files::CLIENT_FILE;
 
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
-use crate::nodes::address::Address;
 use crate::nodes::open::{self, Opened};
-use crate::setup::cluster::configs::CLIENT_FILE;
 
 /// The configuration of a target that is not open yet.
 #[derive(Debug)]

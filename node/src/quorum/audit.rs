@@ -10,13 +10,14 @@ use quorate::certificate::{
     AuditError, AuditReport, Genesis, HistoryFileError, Tip, audit_history, hex,
 };
 use quorate::{Config, GroupId};
+use quorate_setup::files::GENESIS_FILE;
 use serde_json::json;
 
 use crate::cli::{AuditArgs, Output};
 use crate::exit::{Exit, Failure};
 use crate::keys::proof;
 use crate::nodes::open;
-use crate::setup::founding::{GENESIS_FILE, QUORUM, read_genesis};
+use crate::setup::founding::{QUORUM, read_genesis};
 use crate::terminal::output::print_as;
 use crate::terminal::stderr::eprint_line;
 

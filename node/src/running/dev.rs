@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 use quorate::access::ROOT;
 use quorate::builtin::shell_word;
 use quorate::{Backoff, NodeId};
+use quorate_setup::files::{CLIENT_FILE, NODE_FILE};
+use quorate_setup::{Address, Cluster};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::signal::unix::{SignalKind, signal};
@@ -29,9 +31,8 @@ use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
 use crate::program;
-use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
-use crate::setup::cluster::{Cluster, creation};
-use crate::setup::founding::GenesisOptions;
+use crate::setup::cluster::{self, creation};
+use crate::setup::founding;
 use crate::terminal::stderr::eprint_dated;
 
 /// Locked by the `quorate dev` that runs in a directory.
@@ -45,9 +46,6 @@ const CLIENT: &str = "client";
 
 /// The etcd API of a node listens this far above its UDP port.
 const ETCD_OFFSET: u16 = 100;
-
-/// Validity of the TLS certificates.
-const VALIDITY_DAYS: u32 = 365;
 
 /// The delays before restarting a node that keeps exiting early.
 const RESTART_DELAYS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
@@ -124,8 +122,8 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
 fn cluster(global: &Global, arguments: &DevArgs) -> Result<Cluster, Failure> {
     let DevArgs { dir, nodes, base_port, .. } = arguments;
     let driver = global.driver.as_deref();
-    if Cluster::is_in(dir) {
-        let cluster = Cluster::load(dir)?;
+    if cluster::is_in(dir) {
+        let cluster = cluster::load(dir)?;
         let other = |what: String| {
             Err(Failure::usage(format!(
                 "{} already has {what}; omit the option to keep using this cluster, remove the \
@@ -155,33 +153,27 @@ fn cluster(global: &Global, arguments: &DevArgs) -> Result<Cluster, Failure> {
     }
     let count = nodes.unwrap_or(1);
     let driver = driver.unwrap_or(if count == 1 { "local" } else { "raft" });
-    let mut named = Vec::new();
-    for (port, number) in ports(count, *base_port)?.into_iter().zip(1_u64..) {
-        let at = format!("n{number}=127.0.0.1:{port}").parse::<NodeAt>();
-        named.push(at.map_err(Failure::usage)?);
-    }
-    let cluster = creation::describe(&named, driver, GenesisOptions::default())?;
-    creation::create(&cluster, dir, &[CLIENT.to_owned()], VALIDITY_DAYS, None)?;
+    let at = |(number, address)| NodeAt { node: NodeId::new(number), address };
+    let named: Vec<_> = (1..).zip(addresses(count, *base_port)?).map(at).collect();
+    let cluster = creation::describe(&named, driver, founding::default_options())?;
+    creation::create(&cluster, dir, &[CLIENT.to_owned()], Cluster::CERTIFICATE_DAYS, &[], None)?;
     Ok(cluster)
 }
 
-/// Returns one port per node: consecutive ports from `base`, or else currently free ones.
-fn ports(count: u8, base: Option<u16>) -> Result<Vec<u16>, Failure> {
-    if let Some(base) = base {
-        let last = base.checked_add(u16::from(count) - 1).ok_or_else(|| {
-            Failure::usage(format!(
-                "--base-port {base} is too high for {count} ports; the highest port is 65535"
-            ))
-        })?;
-        return Ok((base..=last).collect());
+/// Returns one address per node: with consecutive ports from `base`, or else currently free ones.
+fn addresses(count: u8, base: Option<u16>) -> Result<Vec<Address>, Failure> {
+    let mut texts = Vec::new();
+    for offset in 0..count {
+        let port = base.map_or(Ok(0), |base| {
+            base.checked_add(offset.into()).ok_or_else(|| {
+                Failure::usage(format!(
+                    "--base-port {base} is too high for {count} ports; the highest port is 65535"
+                ))
+            })
+        });
+        texts.push(format!("127.0.0.1:{}", port?));
     }
-    // Keep all sockets open, so that the ports are distinct.
-    let mut sockets = Vec::new();
-    for _ in 0..count {
-        sockets.push(UdpSocket::bind("127.0.0.1:0").map_err(Failure::service)?);
-    }
-    let ports = sockets.iter().map(|socket| socket.local_addr().map(|address| address.port()));
-    ports.collect::<Result<_, _>>().map_err(Failure::service)
+    Ok(Address::choose_ports(&Vec::from_iter(texts.iter().map(String::as_str)))?)
 }
 
 /// Returns a TCP port for each node: its UDP port plus `offset`, which stays the same at each

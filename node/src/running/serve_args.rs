@@ -3,8 +3,8 @@
 use std::num::NonZeroUsize;
 
 use clap::Args;
+use quorate_setup::Address;
 
-use crate::nodes::address::Address;
 use crate::setup::arguments::QUIC;
 
 #[derive(Debug, Args)]

@@ -7,8 +7,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quorate::NodeId;
 use quorate::certificate::{FaultModel, Scheme};
+use quorate_setup::{Address, Cluster};
 
-use crate::nodes::address::{Address, NodeAt, host_name};
+use crate::nodes::address::{NodeAt, host_name};
 
 /// The default transport.
 pub(crate) const QUIC: &str = "quic";
@@ -47,7 +48,8 @@ pub(crate) struct InitClusterArgs {
     #[arg(long, value_name = "DATA_DIR")]
     pub(crate) from: Option<PathBuf>,
     /// Validity of the TLS certificates of nodes and clients
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
+    #[arg(long, value_name = "DAYS", value_parser = validity_days())]
+    #[arg(default_value_t = Cluster::CERTIFICATE_DAYS)]
     pub(crate) validity_days: u32,
     /// Driver quorum: the faults to tolerate, byzantine or crash [default: byzantine]
     #[arg(long, value_name = "WORD")]
@@ -107,7 +109,8 @@ pub(crate) struct InitNodeArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) authority: PathBuf,
     /// Validity of the node's TLS certificate
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
+    #[arg(long, value_name = "DAYS", value_parser = validity_days())]
+    #[arg(default_value_t = Cluster::CERTIFICATE_DAYS)]
     pub(crate) validity_days: u32,
 }
 
@@ -182,7 +185,8 @@ pub(crate) struct RotateArgs {
     #[command(flatten)]
     pub(crate) of: AuthorityArgs,
     /// Validity of the new TLS certificates of nodes and clients
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
+    #[arg(long, value_name = "DAYS", value_parser = validity_days())]
+    #[arg(default_value_t = Cluster::CERTIFICATE_DAYS)]
     pub(crate) validity_days: u32,
 }
 
@@ -227,7 +231,8 @@ pub(crate) struct RenewArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
     /// Validity of the new TLS certificate
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
+    #[arg(long, value_name = "DAYS", value_parser = validity_days())]
+    #[arg(default_value_t = Cluster::CERTIFICATE_DAYS)]
     pub(crate) validity_days: u32,
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate::builtin;
 use quorate::tls::{CertificateInfo, Subject};
+use quorate_setup::files::lock;
 use serde_json::json;
 
 use crate::cli::{Global, Output};
@@ -14,8 +15,9 @@ use crate::nodes::target::TargetSpec;
 use crate::setup::arguments::RenewArgs;
 use crate::setup::card::Bundle;
 use crate::setup::cluster::issuer::Issuer;
-use crate::setup::cluster::{Cluster, SHARED_DIRECTORY, lock};
+use crate::setup::cluster::{self, SHARED_DIRECTORY};
 use crate::setup::files::read_if_present;
+use crate::setup::founding;
 use crate::setup::init_cluster::check_clients;
 use crate::terminal::output::{print_as, print_done};
 use crate::terminal::stderr::eprint_line;
@@ -57,7 +59,7 @@ pub(crate) fn show(global: &Global, files: &[PathBuf]) -> Result<Exit, Failure> 
 pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failure> {
     let RenewArgs { authority, node, client, out, validity_days } = arguments;
     let _lock = lock(authority);
-    let mut cluster = Cluster::load(authority)?;
+    let mut cluster = cluster::load(authority)?;
     let subject = match (node, client) {
         (Some(node), _) => {
             if !cluster.nodes.contains_key(node) {
@@ -121,7 +123,7 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
             directory.display()
         )));
     } else {
-        cluster.founding = cluster.read_founding(authority)?;
+        cluster.founding = founding::read(&cluster, authority)?;
         Issuer::load(&cluster, authority)?.client(&directory, &name, *validity_days)?;
     }
     check_in_use(&directory, if node.is_some() { "node" } else { "client" })?;

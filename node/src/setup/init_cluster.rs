@@ -5,9 +5,11 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use quorate::NodeId;
-use quorate::builtin::{self, shell_word};
+use quorate::builtin::{self, DataDirInfo, shell_word};
 use quorate::certificate::{FaultModel, hex};
 use quorate::tls::CertificateInfo;
+use quorate_setup::files::{CLIENT_FILE, GENESIS_FILE, NODE_FILE, SECRET_FILE, lock};
+use quorate_setup::{Cluster, GenesisOptions};
 use serde_json::json;
 
 use crate::cli::Output;
@@ -18,13 +20,12 @@ use crate::program;
 use crate::quorum::change_file::JOIN_FILE;
 use crate::setup::arguments::{InitClusterArgs, InitNodeArgs};
 use crate::setup::card::{Bundle, Card, certificate};
-use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::services::Services;
 use crate::setup::cluster::{
-    Cluster, RETIRED_FILE, REVOKED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation, lock, revoked,
+    self, RETIRED_FILE, REVOKED_FILE, SHARED_DIRECTORY, creation, revoked,
 };
-use crate::setup::founding::{self, Founding, GENESIS_FILE, GenesisOptions, QUORUM};
+use crate::setup::founding::{self, QUORUM};
 use crate::setup::tolerance;
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
@@ -57,7 +58,7 @@ pub(crate) fn cluster(
         None => creation::describe(nodes, driver, choice)?,
     };
     if !cards.is_empty() {
-        cluster.founding = Some(Founding::of_cards(cluster.id, cards, choice)?);
+        cluster.founding = Some(founding::of_cards(cluster.id, &cards, choice)?);
     }
     cluster.http_hosts.clone_from(&arguments.http_hosts);
     cluster.transport.clone_from(&arguments.transport);
@@ -72,13 +73,15 @@ pub(crate) fn cluster(
     let found_until =
         from.is_none().then(|| SystemTime::now() + arguments.found_within.min(FOUND_WITHIN_MAX));
     let services = cluster.has_secret.then(|| Services::of(&mut cluster, arguments)).transpose()?;
-    creation::create(&cluster, out, clients, *validity_days, services.map(|it| (it, found_until)))?;
+    let shared = services.map(|it| (it, found_until));
+    let needs_switch = stored(arguments)?.is_some_and(|it| it.driver != driver);
+    creation::create(&cluster, out, clients, *validity_days, &cards, shared)?;
     if from.is_some() && clients.len() > 1 {
         eprint_line(
             "warning: each of --clients has its rights in the data again, even a revoked one\n",
         );
     }
-    for card in cluster.founding.iter().flat_map(|founding| &founding.cards) {
+    for card in &cards {
         shared_host(&cluster, card).inspect(|it| eprint_line(&format!("warning: {it}\n")));
     }
     match driver {
@@ -102,19 +105,25 @@ pub(crate) fn cluster(
             })
         },
         || match &cluster.founding {
-            Some(Founding { genesis, cards, .. }) if !cards.is_empty() => {
+            Some(founding) if !cards.is_empty() => {
                 format!(
                     "made {}\n{}\n\n{}",
                     out.display(),
-                    founding::describe(genesis),
-                    bundles_to_send(cards, out)
+                    founding::describe(&founding.genesis),
+                    bundles_to_send(&cards, out)
                 )
             }
-            _ if cluster.has_secret => next_steps_with_secret(&cluster, arguments),
-            _ => next_steps(&cluster, out, clients),
+            _ if cluster.has_secret => next_steps_with_secret(&cluster, arguments, needs_switch),
+            _ => next_steps(&cluster, out, clients, needs_switch),
         },
     );
     Ok(Exit::Done)
+}
+
+/// Describes the data directory that the cluster grows from, if any.
+fn stored(arguments: &InitClusterArgs) -> Result<Option<DataDirInfo>, Failure> {
+    let stored = arguments.from.as_deref().map(builtin::data_dir_info).transpose();
+    Ok(stored.map_err(Failure::data)?.flatten())
 }
 
 /// Gives the founders their ids. The first is that of the node that the cluster grows from.
@@ -122,8 +131,7 @@ fn numbered(arguments: &InitClusterArgs, driver: &str) -> Result<Vec<NodeAt>, Fa
     if driver != DRIVER {
         return Err(Failure::usage(format!("--founders needs driver {DRIVER}; use --nodes")));
     }
-    let stored = arguments.from.as_deref().map(builtin::data_dir_info).transpose();
-    let first = stored.map_err(Failure::data)?.flatten().map_or(1, |it| it.node.number());
+    let first = stored(arguments)?.map_or(1, |it| it.node.number());
     let at = |(number, address)| NodeAt { node: NodeId::new(number), address };
     Ok((first..).zip(arguments.founders.iter().cloned()).map(at).collect())
 }
@@ -139,20 +147,18 @@ fn choice(arguments: &InitClusterArgs, driver: &str) -> Result<GenesisOptions, F
              {driver}; omit them, or use --driver {QUORUM}"
         )));
     }
-    let default = GenesisOptions::default();
-    Ok(GenesisOptions {
-        fault_model: fault_model.unwrap_or(default.fault_model),
-        scheme: scheme.unwrap_or(default.scheme),
-        signed_frames: *signed_frames,
-        rotate_every: *rotate_every,
-    })
+    let mut options = founding::default_options();
+    options.fault_model = fault_model.unwrap_or(options.fault_model);
+    options.scheme = scheme.unwrap_or(options.scheme);
+    (options.signed_frames, options.rotate_every) = (*signed_frames, *rotate_every);
+    Ok(options)
 }
 
 /// Creates the directory of a node that will join a cluster.
 pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Failure> {
     let InitNodeArgs { authority, validity_days, scheme, .. } = arguments;
     let _lock = lock(authority);
-    let mut cluster = Cluster::load(authority)?;
+    let mut cluster = cluster::load(authority)?;
     if cluster.driver != QUORUM && (scheme.is_some() || arguments.card.is_some()) {
         return Err(Failure::usage(format!(
             "--card and --scheme need a cluster of driver {QUORUM}"
@@ -162,9 +168,10 @@ pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Fai
         return answer_card(cluster, Card::read(card)?, arguments, output);
     }
     let node = arguments.node.as_ref().expect("the command line has a node or a card");
-    cluster.add(node)?;
-    if let Some(Founding { genesis, .. }) = cluster.read_founding(authority)? {
-        cluster.founding = Some(Founding::joining(genesis, node.node, *scheme)?);
+    cluster.add(node.node, node.address.clone())?;
+    cluster.founding = founding::read(&cluster, authority)?;
+    if let Some(founding) = &mut cluster.founding {
+        founding::generate_key(founding, node.node, *scheme)?;
     }
     let directory = authority.join(node.node.to_string());
     if directory.exists() {
@@ -176,8 +183,8 @@ pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Fai
             node.node
         )));
     }
-    Issuer::load(&cluster, authority)?.node(&directory, node, *validity_days)?;
-    cluster.write(authority)?;
+    Issuer::load(&cluster, authority)?.node(&directory, node.node, *validity_days)?;
+    cluster::store(&cluster, authority)?;
     let program = program::name();
     let config = directory.join(NODE_FILE).display().to_string();
     print_done(
@@ -235,7 +242,7 @@ fn answer_card(
              pass --again"
         )));
     }
-    cluster.add(&card.node)?;
+    cluster.add(node, card.node.address.clone())?;
     if let Some(problem) = shared_host(&cluster, &card).filter(|_| !again) {
         return Err(Failure::usage(format!("{problem}; if both have one owner, pass --again")));
     }
@@ -246,7 +253,7 @@ fn answer_card(
         check_earlier_keys(authority, &bundle)?;
     }
     bundle.write(authority)?;
-    cluster.write(authority)?;
+    cluster::store(&cluster, authority)?;
     super::rotate::renew_clients(&issuer, authority, *validity_days)?;
     let file = authority.join(Bundle::file_name(node)).display().to_string();
     print_done(
@@ -329,12 +336,16 @@ pub(crate) fn check_clients(clients: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn next_steps_with_secret(cluster: &Cluster, arguments: &InitClusterArgs) -> String {
+fn next_steps_with_secret(
+    cluster: &Cluster,
+    arguments: &InitClusterArgs,
+    needs_switch: bool,
+) -> String {
     let (program, out) = (program::name(), &arguments.out);
     let mut text = format!("made {} for cluster {}, driver {DRIVER}\n", out.display(), cluster.id);
     let when = match &cluster.from {
         Some((node, directory)) => {
-            if cluster.needs_switch {
+            if needs_switch {
                 text += &format!(
                     "\n0. stop {node}, and switch its data to the new driver:\n   \
                      {program} --data-dir {} driver switch --to {DRIVER}",
@@ -365,12 +376,12 @@ fn next_steps_with_secret(cluster: &Cluster, arguments: &InitClusterArgs) -> Str
     text + &format!("\n3. keep {} off the nodes: this key makes clients and secrets", key.display())
 }
 
-fn next_steps(cluster: &Cluster, out: &Path, clients: &[String]) -> String {
+fn next_steps(cluster: &Cluster, out: &Path, clients: &[String], needs_switch: bool) -> String {
     let program = program::name();
     let mut text =
         format!("made {} for cluster {}, driver {}\n", out.display(), cluster.id, cluster.driver);
     if let Some((node, _)) = &cluster.from
-        && cluster.needs_switch
+        && needs_switch
     {
         text += &format!(
             "\n0. stop {node}, and switch its data to the new driver:\n   \

@@ -14,18 +14,19 @@ use std::path::Path;
 use quorate::certificate::{Genesis, SigningKey, hex};
 use quorate::tls::{Authority, CertificateInfo, Identity, Secret, Subject};
 use quorate::{ClusterId, builtin};
+use quorate_setup::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE, lock};
+use quorate_setup::{Cluster, Founding};
 use serde_json::json;
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
+use crate::nodes::address::NodeAt;
 use crate::program;
 use crate::setup::arguments::{InitValidatorArgs, InstallArgs, QUIC};
 use crate::setup::card::{Bundle, Card};
-use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE, client_toml, node_toml};
 use crate::setup::cluster::issuer::create_atomically;
-use crate::setup::cluster::{AUTHORITY_FILE, Cluster, lock};
 use crate::setup::files::{read_if_present, replace, replace_secret};
-use crate::setup::founding::{self, Founding, GENESIS_FILE, KEY_FILE, QUORUM, read_genesis};
+use crate::setup::founding::{self, QUORUM, read_genesis};
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
 
@@ -164,7 +165,7 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
     }
 
     write_certificates((file, &bundle), &card, (cluster.id, &genesis), into, is_first)?;
-    cluster.founding = Some(Founding::without_keys(genesis.clone()));
+    cluster.founding = Some(Founding::new(genesis.clone()));
     write_missing_client_configs(&cluster, &card, into)?;
     if is_first {
         if has_other_key {
@@ -258,14 +259,14 @@ fn write_missing_client_configs(
     card: &Card,
     into: &Path,
 ) -> Result<(), Failure> {
-    let own =
-        Cluster { nodes: [(card.node.node, card.node.address.clone())].into(), ..cluster.clone() };
+    let mut own = cluster.clone();
+    own.nodes = [(card.node.node, card.node.address.clone())].into();
     let has = |name, file| into.join(name).join(file).exists();
     for name in
         card.client_requests.keys().filter(|it| has(*it, "client.key") && !has(*it, CLIENT_FILE))
     {
         let listed = if name == OPERATOR { &own } else { cluster };
-        let text = client_toml(listed, &card.principal(name), name != OPERATOR);
+        let text = listed.client_toml(&card.principal(name), name != OPERATOR);
         replace(&into.join(name).join(CLIENT_FILE), text)?;
     }
     Ok(())
@@ -275,7 +276,9 @@ fn write_missing_client_configs(
 fn write_node_config(cluster: &Cluster, card: &Card, into: &Path) -> Result<(), Failure> {
     let operator =
         CertificateInfo::read(&into.join(OPERATOR).join("client.pem")).map_err(Failure::usage)?;
-    replace(&into.join(NODE_FILE), node_toml(cluster, &card.node, Some(&operator[0].key_id)))
+    let NodeAt { node, address } = &card.node;
+    let text = cluster.node_toml(*node, address, Some(&operator[0].key_id), program::name());
+    replace(&into.join(NODE_FILE), text)
 }
 
 fn next_steps(genesis: &Genesis, config: &Path, joins: bool) -> String {

@@ -8,6 +8,7 @@ use quorate::access::{Policy, ROOT};
 use quorate::account::WRITE_LEASE;
 use quorate::tls::{CertificateInfo, Identity, Subject, client_revocation, sha256_hex};
 use quorate::{Client, ClientConfig, MemberChange, NodeId, ReplicatorExt as _};
+use quorate_setup::files::SECRET_FILE;
 use serde_json::json;
 
 use crate::cli::Output;
@@ -19,7 +20,7 @@ use crate::nodes::within::Within;
 use crate::operating::access;
 use crate::setup::arguments::RevokeArgs;
 use crate::setup::card::{self, Bundle};
-use crate::setup::cluster::{Cluster, RETIRED_FILE, SECRET_FILE, revoked};
+use crate::setup::cluster::{self, RETIRED_FILE, revoked};
 use crate::setup::rotate;
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
@@ -91,7 +92,7 @@ pub(crate) async fn update_record(
 
 /// Checks that `directory` is that of the cluster of the command's `own` certificate.
 fn check_directory(directory: &Path, own: &CertificateInfo) -> Result<(), Failure> {
-    match Some(Cluster::load(directory)?.id) == own.subject.as_ref().map(Subject::cluster) {
+    match Some(cluster::load(directory)?.id) == own.subject.as_ref().map(Subject::cluster) {
         true => Ok(()),
         false => Err(Failure::file(directory, &"it belongs to another cluster than --connect")),
     }
@@ -116,7 +117,7 @@ async fn of_client(
     own: &CertificateInfo,
     policy: &Policy,
 ) -> Result<(String, String), Failure> {
-    let subject = Subject::client(Cluster::load(directory)?.id, name).map_err(Failure::usage)?;
+    let subject = Subject::client(cluster::load(directory)?.id, name).map_err(Failure::usage)?;
     if own.subject.as_ref() == Some(&subject) {
         return Err(Failure::usage("this is the command's own client; use another one"));
     }
@@ -151,7 +152,7 @@ async fn of_client(
 
 /// Returns the revocations in `directory` that concern the cluster of the `own` certificate.
 fn recorded(directory: &Path, own: &CertificateInfo) -> Result<Vec<(String, String)>, Failure> {
-    let is_own = Some(Cluster::load(directory)?.id) == own.subject.as_ref().map(Subject::cluster);
+    let is_own = Some(cluster::load(directory)?.id) == own.subject.as_ref().map(Subject::cluster);
     let mut entries = Vec::new();
     for (id, name) in revoked::read(directory)?.revoked_keys() {
         // A key is the same in any cluster, whereas a name may belong to someone else here.
@@ -210,7 +211,7 @@ async fn revoke(
     }
     if let Some(node) = arguments.node {
         let file = directory.join(node.to_string()).join("node.pem");
-        ends_rotation = Cluster::load(directory)?.has_secret;
+        ends_rotation = cluster::load(directory)?.has_secret;
         if let Some(bundle) = Bundle::last(directory, node)? {
             keys.push(card::certificate(&bundle.node_certificate)?);
         } else if file.exists() || !ends_rotation {

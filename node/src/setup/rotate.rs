@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate::builtin::shell_word;
+use quorate_setup::files::{SECRET_FILE, lock};
 use serde_json::json;
 
 use crate::cli::Output;
@@ -14,14 +15,14 @@ use crate::program;
 use crate::setup::arguments::RotateArgs;
 use crate::setup::card::Bundle;
 use crate::setup::cluster::issuer::Issuer;
-use crate::setup::cluster::{Cluster, SECRET_FILE, lock};
+use crate::setup::cluster::{self, has_bundles};
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
 
 /// Writes a new secret. Returns whether it is the first one.
 pub(super) fn write_secret(directory: &Path) -> Result<bool, Failure> {
     let _lock = lock(directory);
-    let cluster = Cluster::load(directory)?;
+    let cluster = cluster::load(directory)?;
     if cluster.driver != "raft" {
         let driver = &cluster.driver;
         return Err(Failure::usage(format!("a secret needs driver raft, and not {driver}")));
@@ -52,8 +53,8 @@ pub(crate) fn secret(directory: &Path, output: Output) -> Result<Exit, Failure> 
 pub(crate) fn authority(arguments: &RotateArgs, output: Output) -> Result<Exit, Failure> {
     let directory = &arguments.of.authority;
     let _lock = lock(directory);
-    let cluster = Cluster::load(directory)?;
-    let (entries, has_bundles) = (entries(directory)?, cluster.has_bundles(directory));
+    let cluster = cluster::load(directory)?;
+    let (entries, has_bundles) = (entries(directory)?, has_bundles(&cluster, directory));
     let issuer = Issuer::load(&cluster, directory)?.rotate(directory)?;
     let mut renewed = Vec::new();
     if cluster.has_secret {
@@ -118,8 +119,8 @@ pub(super) fn renew_clients(
 /// no revocation, so they trust it until their organisation installs its bundle again.
 pub(super) fn finish(directory: &Path) -> Result<(), Failure> {
     Issuer::forget_retired(directory)?;
-    let cluster = Cluster::load(directory)?;
-    if cluster.has_bundles(directory) {
+    let cluster = cluster::load(directory)?;
+    if has_bundles(&cluster, directory) {
         let issuer = Issuer::load(&cluster, directory)?;
         entries(directory)?.iter().try_for_each(|entry| issuer.update_trust(entry))?;
     }

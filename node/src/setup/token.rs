@@ -3,12 +3,12 @@
 use quorate::certificate::hex;
 use quorate::tls::{Subject, sha256_hex};
 use quorate::{ClusterId, SessionId};
+use quorate_setup::files::lock;
 use serde_json::json;
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::setup::arguments::NewTokenArgs;
-use crate::setup::cluster::lock;
 use crate::setup::files::{read_if_present, replace_secret};
 use crate::terminal::output::print_as;
 use crate::terminal::stderr::eprint_line;

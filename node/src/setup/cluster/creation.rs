@@ -1,21 +1,21 @@
 //! Describes a new cluster, and creates its directory.
 
-use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use quorate::{Capability, ClusterId, Config, SessionId, Tolerance, builtin};
+use quorate::{Capability, Config, Tolerance, builtin};
+use quorate_setup::files::{NODE_FILE, check_empty};
+use quorate_setup::{Cluster, GenesisOptions};
 
-use super::configs::{NODE_FILE, node_toml};
+use super::growth;
 use super::issuer::{Issuer, create_atomically};
 use super::services::Services;
-use super::{Cluster, growth};
 use crate::exit::Failure;
 use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
-use crate::plug_ins;
-use crate::setup::founding::{Founding, GenesisOptions, QUORUM};
+use crate::setup::card::Card;
+use crate::setup::founding;
+use crate::{plug_ins, program};
 
 /// Describes a new cluster of these nodes, with a random id.
 ///
@@ -27,28 +27,12 @@ pub(crate) fn describe(
     driver: &str,
     choice: GenesisOptions,
 ) -> Result<Cluster, Failure> {
-    let random = SessionId::random().map_err(Failure::service)?;
-    let mut cluster = Cluster {
-        id: ClusterId::new(random.bytes()),
-        driver: driver.into(),
-        founders: Vec::new(),
-        groups: 1,
-        added_groups: 0,
-        nodes: BTreeMap::new(),
-        http_hosts: Vec::new(),
-        transport: crate::setup::arguments::QUIC.into(),
-        from: None,
-        needs_switch: false,
-        founding: None,
-        has_secret: false,
-    };
-    for node in nodes {
-        cluster.add(node)?;
-        cluster.founders.push(node.node);
+    let mut cluster = Cluster::new(driver)?;
+    for NodeAt { node, address } in nodes {
+        cluster.add(*node, address.clone())?;
+        cluster.founders.push(*node);
     }
-    if driver == QUORUM {
-        cluster.founding = Some(found(&cluster, choice)?);
-    }
+    cluster.generate_validators(choice)?;
     checked(cluster, nodes)
 }
 
@@ -90,32 +74,16 @@ pub(crate) fn describe_grown(
         )));
     }
     let absolute = std::path::absolute(directory).map_err(Failure::data)?;
-    let mut cluster = Cluster {
-        id: dir_info.cluster,
-        driver: driver.into(),
-        founders: vec![dir_info.node],
-        groups: dir_info.groups,
-        added_groups: dir_info.added_groups,
-        nodes: BTreeMap::new(),
-        http_hosts: Vec::new(),
-        transport: crate::setup::arguments::QUIC.into(),
-        from: Some((dir_info.node, absolute)),
-        needs_switch: dir_info.driver != driver,
-        founding: None,
-        has_secret: false,
-    };
-    for node in nodes {
-        cluster.add(node)?;
+    let mut cluster = Cluster::new(driver)?;
+    (cluster.id, cluster.founders) = (dir_info.cluster, vec![dir_info.node]);
+    (cluster.groups, cluster.added_groups) = (dir_info.groups, dir_info.added_groups);
+    cluster.from = Some((dir_info.node, absolute));
+    for NodeAt { node, address } in nodes {
+        cluster.add(*node, address.clone())?;
     }
     growth::check(directory, &dir_info, nodes, driver, machine)?;
-    if driver == QUORUM {
-        cluster.founding = Some(found(&cluster, choice)?);
-    }
+    cluster.generate_validators(choice)?;
     checked(cluster, nodes)
-}
-
-fn found(cluster: &Cluster, choice: GenesisOptions) -> Result<Founding, Failure> {
-    Founding::new(cluster.id, cluster.nodes.keys().copied(), &cluster.founders, choice)
 }
 
 fn checked(cluster: Cluster, nodes: &[NodeAt]) -> Result<Cluster, Failure> {
@@ -125,17 +93,18 @@ fn checked(cluster: Cluster, nodes: &[NodeAt]) -> Result<Cluster, Failure> {
             "driver {driver} supports only one node; use --driver raft for several"
         )));
     }
-    if let Some(first) = nodes.first() {
+    if let Some(NodeAt { node, address }) = nodes.first() {
         // Report configuration errors now, and not at the node's first start.
-        let config = Config::builder().text(NODE_FILE, node_toml(&cluster, first, None)).build();
+        let text = cluster.node_toml(*node, address, None, program::name());
+        let config = Config::builder().text(NODE_FILE, text).build();
         let checked = config.and_then(|config| plug_ins::builder(&config).check());
         checked.map_err(|error| Failure::usage(format!("--driver {driver}: {error}")))?;
     }
     Ok(cluster)
 }
 
-/// Creates the cluster directory with all its files. With a secret, `shared` has the
-/// settings of the nodes, and the end of their permit.
+/// Creates the cluster directory with all its files, and a bundle for each of the `cards`. With a
+/// secret, `shared` has the settings of the nodes, and the end of their permit.
 ///
 /// # Errors
 ///
@@ -145,34 +114,24 @@ pub(crate) fn create(
     directory: &Path,
     clients: &[String],
     days: u32,
+    cards: &[Card],
     shared: Option<(Services, Option<SystemTime>)>,
 ) -> Result<(), Failure> {
-    if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(Failure::usage(format!(
-            "{} is not empty, and may hold the only key of a cluster; name another directory \
-             with --out",
-            directory.display()
-        )));
-    }
+    check_empty(directory)?;
     create_atomically(directory, |directory| {
-        let issuer = Issuer::create(cluster, directory)?;
-        cluster.write(directory)?;
+        cluster.create(directory, clients, days, program::name())?;
+        let issuer = Issuer::load(cluster, directory)?;
         if let Some(founding) = &cluster.founding {
-            founding.write_genesis(directory)?;
-            for card in &founding.cards {
+            for card in cards {
                 issuer.bundle(card, &founding.genesis, days)?.write(directory)?;
             }
+        }
+        for node in cluster.nodes.keys() {
+            founding::write_join(cluster, *node, &directory.join(node.to_string()))?;
         }
         if let Some((services, found_until)) = shared {
             issuer.new_secret(directory, found_until)?;
             services.write(&directory.join(super::SHARED_DIRECTORY))?;
-        }
-        for (node, address) in cluster.nodes.iter().filter(|_| cluster.has_node_directories()) {
-            let node = NodeAt { node: *node, address: address.clone() };
-            issuer.node(&directory.join(node.node.to_string()), &node, days)?;
-        }
-        for client in clients {
-            issuer.client(&directory.join(client), client, days)?;
         }
         Ok(())
     })

@@ -7,32 +7,27 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use quorate::NodeId;
 use quorate::certificate::Genesis;
 use quorate::tls::{
     Authority, CertificateInfo, ClusterSecret, Identity, Issued, Secret, Subject, Validity,
 };
+use quorate_setup::files::{
+    AUTHORITY_FILE, AUTHORITY_KEY_FILE, NODE_FILE, SECRET_FILE, hide_keys_from_git,
+};
+use quorate_setup::{Cluster, Credentials};
 
-use super::configs::{NODE_FILE, client_toml, node_toml, shared_toml};
-use super::{AUTHORITY_FILE, Cluster, RETIRED_FILE, SECRET_FILE, SHARED_DIRECTORY, revoked};
+use super::{RETIRED_FILE, SHARED_DIRECTORY, has_bundles, revoked};
 use crate::exit::Failure;
-use crate::nodes::address::NodeAt;
+use crate::program;
 use crate::setup::card::{Bundle, Card};
 use crate::setup::files::{read_if_present, replace, replace_secret};
 use crate::setup::founding;
 use crate::terminal::output_file::{self, Access, OutputDirectory, OutputFile};
 use crate::terminal::stderr::eprint_line;
 
-/// Validity of a new certificate authority.
-const AUTHORITY_DAYS: u32 = 3650;
-
-/// The key of the authority. Existing clusters rely on this name.
-const AUTHORITY_KEY_FILE: &str = "authority.key";
-
 /// The number of TLS certificates that a PEM file may have.
 const RETIRED_MAX: usize = 8;
-
-/// Keeps the private keys in a directory out of git, also the `.old` and `.next` ones.
-const GIT_IGNORE: &str = "# Private keys.\n*.key\n*.key.*\n";
 
 /// Issues TLS certificates, and creates the directories of nodes and clients.
 #[derive(Debug)]
@@ -41,36 +36,14 @@ pub(crate) struct Issuer<'a> {
     /// The authority that was replaced, until it is revoked.
     previous: Option<Authority>,
     cluster: &'a Cluster,
-    /// When the authority expires; `None` for a new authority.
+    /// When the authority expires.
     until: Option<SystemTime>,
     revocations: BTreeSet<String>,
-    /// Whether validators have, or will bring, their own keys.
+    /// Whether validators have their own keys.
     is_consortium: bool,
 }
 
 impl<'a> Issuer<'a> {
-    /// Creates a certificate authority, and stores it in the cluster directory.
-    pub(super) fn create(cluster: &'a Cluster, directory: &Path) -> Result<Self, Failure> {
-        let authority = Authority::create(&cluster.id.to_string(), Validity::days(AUTHORITY_DAYS))
-            .map_err(Failure::service)?;
-        let [certificate, key] = authority_files(directory);
-        authority.save(&certificate, &key).map_err(Failure::usage)?;
-        // After a restore, a consortium begins with the node that has the data.
-        let is_restored = cluster.from.is_some() && cluster.nodes.len() == 1;
-        let is_consortium = cluster
-            .founding
-            .as_ref()
-            .is_some_and(|it| !it.cards.is_empty() || is_restored && it.genesis.signed_frames());
-        Ok(Self {
-            authority,
-            previous: None,
-            cluster,
-            until: None,
-            revocations: BTreeSet::new(),
-            is_consortium,
-        })
-    }
-
     /// Loads the certificate authority from the cluster directory.
     ///
     /// # Errors
@@ -89,7 +62,7 @@ impl<'a> Issuer<'a> {
             cluster,
             until,
             revocations: revoked::read(directory)?.revocations().map(String::from).collect(),
-            is_consortium: cluster.has_bundles(directory),
+            is_consortium: has_bundles(cluster, directory),
         })
     }
 
@@ -106,8 +79,10 @@ impl<'a> Issuer<'a> {
                 directory.display()
             )));
         }
-        let next =
-            self.authority.successor(Validity::days(AUTHORITY_DAYS)).map_err(Failure::service)?;
+        let next = self
+            .authority
+            .successor(Validity::days(Cluster::AUTHORITY_DAYS))
+            .map_err(Failure::service)?;
         retire(directory, self.authority.certificate_pem())?;
         let ([certificate, key], [old_certificate, old_key]) =
             (authority_files(directory), previous_files(directory));
@@ -136,7 +111,7 @@ impl<'a> Issuer<'a> {
         let shared = directory.join(SHARED_DIRECTORY);
         if !shared.exists() {
             create_atomically(&shared, |it| {
-                replace(&it.join(NODE_FILE), shared_toml(self.cluster))
+                replace(&it.join(NODE_FILE), self.cluster.shared_toml(program::name()))
             })?;
         } else if file.exists() {
             let old = ClusterSecret::read(&file).map_err(Failure::usage)?;
@@ -205,24 +180,13 @@ impl<'a> Issuer<'a> {
     }
 
     /// Makes the directory of a node.
-    pub(crate) fn node(&self, directory: &Path, at: &NodeAt, days: u32) -> Result<(), Failure> {
-        let subject = Subject::node(self.cluster.id, at.node);
-        let issued = self.issue(&subject, days)?;
-        let founding = self.cluster.founding.as_ref();
-        self.directory(
-            directory,
-            "node",
-            &issued,
-            &node_toml(self.cluster, at, None),
-            |directory| {
-                let Some(founding) = founding else { return Ok(()) };
-                founding.write_node(directory, at)?;
-                match self.cluster.begins_alone() && self.cluster.founders == [at.node] {
-                    true => founding::permit(directory),
-                    false => Ok(()),
-                }
-            },
-        )
+    pub(crate) fn node(&self, directory: &Path, node: NodeId, days: u32) -> Result<(), Failure> {
+        let issued = self.issue(&Subject::node(self.cluster.id, node), days)?;
+        let credentials = Credentials { issued, trusted: self.trusted_by("node") };
+        create_atomically(directory, |directory| {
+            self.cluster.write_node(directory, node, &credentials, program::name())?;
+            founding::write_join(self.cluster, node, directory)
+        })
     }
 
     /// Certifies the TLS keys on a card.
@@ -236,7 +200,8 @@ impl<'a> Issuer<'a> {
             Failure::usage(format!("the card of {}: {error}", card.node.node))
         };
         let certify = |subject, request| {
-            let (hosts, validity) = (self.hosts_of(&subject), self.validity(&subject, days));
+            let (hosts, validity) =
+                (self.cluster.hosts_of(&subject), self.validity(&subject, days));
             self.authority
                 .certify(request, &subject, &hosts, validity)
                 .map_err(|error| wrong(&error))
@@ -263,12 +228,10 @@ impl<'a> Issuer<'a> {
     /// Makes the directory of a client.
     pub(crate) fn client(&self, directory: &Path, name: &str, days: u32) -> Result<(), Failure> {
         let subject = Subject::client(self.cluster.id, name).map_err(Failure::usage)?;
-        let issued = self.issue(&subject, days)?;
-        let founding = self.cluster.founding.as_ref();
-        // In a consortium, one validator could otherwise show the administrator an invented policy.
-        let config = client_toml(self.cluster, name, self.is_consortium);
-        self.directory(directory, "client", &issued, &config, |directory| {
-            founding.map_or(Ok(()), |founding| founding.write_genesis(directory))
+        let credentials =
+            Credentials { issued: self.issue(&subject, days)?, trusted: self.trusted_by("client") };
+        create_atomically(directory, |directory| {
+            Ok(self.cluster.write_client(directory, name, &credentials, self.is_consortium)?)
         })
     }
 
@@ -338,7 +301,7 @@ impl<'a> Issuer<'a> {
     }
 
     fn issue(&self, subject: &Subject, days: u32) -> Result<Issued, Failure> {
-        let (hosts, validity) = (self.hosts_of(subject), self.validity(subject, days));
+        let (hosts, validity) = (self.cluster.hosts_of(subject), self.validity(subject, days));
         let issued = match (subject, &self.previous) {
             // Through a node issuer that both authorities sign, the holders of either accept it.
             (Subject::Node { node, .. }, Some(_)) => {
@@ -347,34 +310,6 @@ impl<'a> Issuer<'a> {
             _ => self.authority.issue_for_hosts(subject, &hosts, validity),
         };
         issued.map_err(Failure::service)
-    }
-
-    /// Returns the hosts under which HTTP clients reach a node, directly, through a tunnel or
-    /// through a load balancer.
-    fn hosts_of(&self, subject: &Subject) -> Vec<&str> {
-        let Subject::Node { node, .. } = subject else { return Vec::new() };
-        let mut hosts = vec!["localhost", "127.0.0.1"];
-        let own = self.cluster.nodes.get(node).map(|at| at.host().trim_matches(['[', ']']));
-        hosts.extend(own.filter(|own| !hosts.contains(own)));
-        hosts.extend(self.cluster.http_hosts.iter().map(String::as_str));
-        hosts
-    }
-
-    fn directory(
-        &self,
-        directory: &Path,
-        kind: &str,
-        issued: &Issued,
-        config: &str,
-        more: impl FnOnce(&Path) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        create_atomically(directory, |directory| {
-            more(directory)?;
-            let at = |ending: &str| directory.join(format!("{kind}.{ending}"));
-            issued.save(&at("pem"), &at("key")).map_err(Failure::usage)?;
-            replace(&directory.join(AUTHORITY_FILE), self.trusted_by(kind))?;
-            replace(&at("toml"), config)
-        })
     }
 }
 
@@ -413,12 +348,6 @@ fn retire(directory: &Path, certificate: &str) -> Result<(), Failure> {
         )));
     }
     replace(&file, format!("{retired}{}\n", certificate.trim_end()))
-}
-
-/// Writes `.gitignore`, unless the operator has one in the directory.
-fn hide_keys_from_git(directory: &Path) -> Result<(), Failure> {
-    let path = directory.join(".gitignore");
-    if path.exists() { Ok(()) } else { replace(&path, GIT_IGNORE) }
 }
 
 /// Creates a directory that gets its final name once `fill` succeeds. An existing directory that is

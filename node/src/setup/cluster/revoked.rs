@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate::access::Policy;
+use quorate_setup::files::lock;
 
 use super::REVOKED_FILE;
 use crate::exit::Failure;
@@ -30,7 +31,7 @@ pub(crate) fn parse(file: &Path, text: &str) -> Result<Policy, Failure> {
 
 /// Adds the revocations of `policy`.
 pub(crate) fn record(directory: &Path, policy: &Policy) -> Result<(), Failure> {
-    let _lock = super::lock(directory);
+    let _lock = lock(directory);
     let earlier = read(directory)?;
     let all: BTreeSet<_> = earlier.revoked_keys().chain(policy.revoked_keys()).collect();
     let text: String = all.iter().map(|(id, name)| format!("{id} {name}\n")).collect();

@@ -6,15 +6,15 @@ use std::path::Path;
 
 use quorate::Config;
 use quorate_backup::Schedule;
+use quorate_setup::Cluster;
+use quorate_setup::files::NODE_FILE;
 use toml::{Table, Value};
 
-use super::Cluster;
-use super::configs::{NODE_FILE, shared_toml};
 use crate::exit::Failure;
-use crate::plug_ins;
 use crate::setup::arguments::{InitClusterArgs, QUIC};
 use crate::setup::files::{replace, replace_secret};
 use crate::terminal::stderr::eprint_line;
+use crate::{plug_ins, program};
 
 const TOKENS_FILE: &str = "tokens";
 
@@ -55,7 +55,7 @@ impl Services {
             Some(file) => inherit(file, cluster)?,
             None => Default::default(),
         };
-        let base = shared_toml(cluster);
+        let base = cluster.shared_toml(program::name());
         for (name, keys) in base.parse::<Table>().expect("the program has written it") {
             section(&mut table, &name).extend(keys.as_table().cloned().unwrap_or_default());
         }

@@ -1,0 +1,150 @@
+//! The configuration files of a cluster's nodes and clients.
+
+use std::fmt::Write as _;
+
+use quorate_replicator::NodeId;
+
+use crate::address::Address;
+use crate::cluster::{Cluster, QUORUM};
+use crate::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE};
+
+impl Cluster {
+    /// Returns the configuration of a node. `operator` is the id of a key.
+    pub fn node_toml(
+        &self,
+        node: NodeId,
+        address: &Address,
+        operator: Option<&str>,
+        program: &str,
+    ) -> String {
+        let data_dir = match &self.from {
+            Some((from, directory)) if *from == node => directory.display().to_string(),
+            _ => "data".into(),
+        };
+        let transport = &self.transport;
+        let operators = operator.map(|id| format!("operators = [{id:?}]\n")).unwrap_or_default();
+        let rejoin = if self.driver == QUORUM { "rejoin_if_damaged = true\n" } else { "" };
+        let mut text = format!(
+            "# {node} of cluster {}. \
+             Always start it with `{program} serve --config {NODE_FILE}`.\n\
+             # Paths are relative to this file. \
+             All keys: docs/config.md, or `{program} config explain`.\n\n\
+             [node]\n\
+             id       = {}\n\
+             cluster  = \"{}\"\n\
+             founders = {:?}\n\
+             data_dir = {data_dir:?}\n{rejoin}{operators}\n\
+             [driver]\n\
+             kind = \"{}\"\n\n\
+             {}[shard]\n\
+             groups = {}\n{}\n\
+             [transport]\n\
+             kind = \"{transport}\"\n\n\
+             [transport.{transport}]\n\
+             listen           = \"{}\"\n\
+             authority_file   = \"{AUTHORITY_FILE}\"\n\
+             certificate_file = \"node.pem\"\n\
+             key_file         = \"node.key\"\n\n\
+             [transport.{transport}.peers]\n",
+            self.id,
+            node.number(),
+            self.id,
+            self.founders_for(node),
+            self.driver,
+            self.driver_toml(),
+            self.groups,
+            self.added_groups_line(),
+            address.listen(),
+        );
+        self.write_nodes(&mut text);
+        if !self.http_hosts.is_empty() {
+            text += &format!("\n[http]\n{}", self.http_hosts_line("allowed_hosts"));
+        }
+        text
+    }
+
+    /// Returns the configuration that all nodes with a secret share.
+    pub fn shared_toml(&self, program: &str) -> String {
+        let mut text = format!(
+            "# Any node of cluster {}. \
+             Always start it with `{program} serve --config {NODE_FILE}`.\n\
+             # Paths are relative to this file. \
+             All keys: docs/config.md, or `{program} config explain`.\n\n\
+             [node]\n\
+             data_dir = \"data\"\n\n\
+             [cluster]\n\
+             secret_file = \"secret.key\"\n\n\
+             [shard]\n\
+             groups = {}\n{}\n\
+             [transport]\n\
+             kind = \"{}\"\n",
+            self.id,
+            self.groups,
+            self.added_groups_line(),
+            self.transport,
+        );
+        if !self.http_hosts.is_empty() {
+            text += &format!("\n[http]\n{}", self.http_hosts_line("allowed_hosts"));
+        }
+        text
+    }
+
+    /// Returns the driver's table for the configuration of a node.
+    fn driver_toml(&self) -> String {
+        match &*self.driver {
+            QUORUM => format!(
+                "[driver.{QUORUM}]\n\
+                 genesis_file = \"{GENESIS_FILE}\"\n\
+                 key_file     = \"{KEY_FILE}\"\n\n"
+            ),
+            _ => String::new(),
+        }
+    }
+
+    /// Returns the configuration of a client, which may confirm answers.
+    pub fn client_toml(&self, name: &str, confirms: bool) -> String {
+        let confirm = if confirms { "confirm_answers  = true\n" } else { "" };
+        let genesis = match self.founding {
+            Some(_) => format!("genesis_file     = \"{GENESIS_FILE}\"\n"),
+            None => String::new(),
+        };
+        let mut text = format!(
+            "# Client {name} of cluster {}: `quorate --connect {CLIENT_FILE} status`. Paths are \
+             relative to this file.\n\n\
+             [client]\n\
+             authority_file   = \"{AUTHORITY_FILE}\"\n\
+             certificate_file = \"client.pem\"\n\
+             key_file         = \"client.key\"\n\
+             groups           = {}\n\
+             {genesis}{confirm}{}",
+            self.id,
+            self.groups,
+            self.transport_line()
+        );
+        if self.has_secret {
+            return format!("{text}seeds            = {:?}\n", self.addresses());
+        }
+        text += "\n[client.nodes]\n";
+        self.write_nodes(&mut text);
+        text
+    }
+
+    fn write_nodes(&self, text: &mut String) {
+        for (node, address) in &self.nodes {
+            writeln!(text, "{} = \"{address}\"", node.number())
+                .expect("writing to a String cannot fail");
+        }
+    }
+
+    /// Returns `node.founders` for the configuration of a node.
+    fn founders_for(&self, node: NodeId) -> Vec<u64> {
+        match &self.from {
+            // This node has already founded the cluster. If it loses its data, it must wait for the
+            // others instead of founding a second cluster.
+            Some((from, _)) if *from == node => {
+                self.nodes.keys().map(|node| node.number()).collect()
+            }
+            _ => self.founder_numbers(),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Writes the directories of a new cluster, of a node and of a client.
+
+use std::fs;
+use std::path::Path;
+
+use quorate_replicator::NodeId;
+use quorate_transport_network::{Authority, Issued, Subject, Validity};
+
+use crate::cluster::Cluster;
+use crate::error::SetupError;
+use crate::files::{
+    AUTHORITY_FILE, AUTHORITY_KEY_FILE, CLUSTER_FILE, GENESIS_FILE, KEY_FILE, hide_keys_from_git,
+    sync_directory, write_public, write_secret,
+};
+
+/// The TLS files of a node or a client.
+#[derive(Debug)]
+pub struct Credentials {
+    /// Its certificate and key.
+    pub issued: Issued,
+    /// The certificates of the authorities that it trusts, in PEM.
+    pub trusted: String,
+}
+
+impl Cluster {
+    /// The validity of a new certificate authority.
+    pub const AUTHORITY_DAYS: u32 = 3650;
+
+    /// The default validity of the TLS certificates of nodes and clients.
+    pub const CERTIFICATE_DAYS: u32 = 365;
+
+    /// Creates the authority, and fills an empty `directory`. The TLS certificates of nodes and
+    /// clients are valid for `days`. The comments in the files advise to run `program`.
+    ///
+    /// `cluster.toml` comes last, so it marks the directory as complete.
+    ///
+    /// # Errors
+    ///
+    /// The name of a client is invalid, or a file cannot be written.
+    pub fn create(
+        &self,
+        directory: &Path,
+        clients: &[String],
+        days: u32,
+        program: &str,
+    ) -> Result<(), SetupError> {
+        let validity = Validity::days(Self::AUTHORITY_DAYS);
+        let authority =
+            Authority::create(&self.id.to_string(), validity).map_err(SetupError::system)?;
+        hide_keys_from_git(directory)?;
+        write_secret(&directory.join(AUTHORITY_KEY_FILE), authority.key_pem().expose())?;
+        self.write_trust(directory, authority.certificate_pem())?;
+
+        let issue = |subject: Subject| {
+            let issued =
+                authority.issue_for_hosts(&subject, &self.hosts_of(&subject), Validity::days(days));
+            let issued = issued.map_err(SetupError::system)?;
+            let own = directory.join(subject.short_name());
+            fs::create_dir(&own).map_err(|error| SetupError::file(&own, error))?;
+            Ok::<_, SetupError>((
+                own,
+                Credentials { issued, trusted: authority.certificate_pem().into() },
+            ))
+        };
+        for node in self.nodes.keys().filter(|_| self.has_node_directories()) {
+            let (own, credentials) = issue(Subject::node(self.id, *node))?;
+            self.write_node(&own, *node, &credentials, program)?;
+        }
+        // After a restore, a consortium begins with the node that has the data.
+        let is_restored = self.from.is_some() && self.nodes.len() == 1;
+        let is_consortium = (self.founding.as_ref())
+            .is_some_and(|it| it.keys.is_empty() || is_restored && it.genesis.signed_frames());
+        for name in clients {
+            let (own, credentials) =
+                issue(Subject::client(self.id, name).map_err(SetupError::argument)?)?;
+            self.write_client(&own, name, &credentials, is_consortium)?;
+        }
+        sync_directory(directory)?;
+        write_public(&directory.join(CLUSTER_FILE), &self.to_toml())?;
+        sync_directory(directory)
+    }
+
+    /// Fills the empty `directory` of a node.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be written.
+    ///
+    /// # Panics
+    ///
+    /// The cluster has no such node.
+    pub fn write_node(
+        &self,
+        directory: &Path,
+        node: NodeId,
+        credentials: &Credentials,
+        program: &str,
+    ) -> Result<(), SetupError> {
+        hide_keys_from_git(directory)?;
+        if let Some(key) = self.founding.as_ref().and_then(|it| it.keys.get(&node)) {
+            let path = directory.join(KEY_FILE);
+            write_secret(&path, &key.to_text())?;
+            #[cfg(feature = "quorum")]
+            if self.begins_alone() && self.founders == [node] {
+                quorate_driver_quorum::permit_founding(&path)
+                    .map_err(|error| SetupError::file(&path, error))?;
+            }
+        }
+        let config = self.node_toml(node, &self.nodes[&node], None, program);
+        self.write_holder(&directory.join("node"), credentials, &config)
+    }
+
+    /// Fills the empty `directory` of a client.
+    ///
+    /// The client of a consortium confirms answers, because one validator could otherwise show the
+    /// administrator an invented policy.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be written.
+    pub fn write_client(
+        &self,
+        directory: &Path,
+        name: &str,
+        credentials: &Credentials,
+        is_consortium: bool,
+    ) -> Result<(), SetupError> {
+        hide_keys_from_git(directory)?;
+        let config = self.client_toml(name, is_consortium);
+        self.write_holder(&directory.join("client"), credentials, &config)
+    }
+
+    /// Writes the files that nodes and clients have alike. `stem` is a path without its extension.
+    fn write_holder(
+        &self,
+        stem: &Path,
+        Credentials { issued, trusted }: &Credentials,
+        config: &str,
+    ) -> Result<(), SetupError> {
+        let directory = stem.with_file_name("");
+        write_secret(&stem.with_extension("key"), issued.key_pem().expose())?;
+        write_public(&stem.with_extension("pem"), issued.certificate_pem())?;
+        self.write_trust(&directory, trusted)?;
+        write_public(&stem.with_extension("toml"), config)?;
+        sync_directory(&directory)
+    }
+
+    /// Writes the authorities, and the genesis if there is one.
+    fn write_trust(&self, directory: &Path, authorities: &str) -> Result<(), SetupError> {
+        write_public(&directory.join(AUTHORITY_FILE), authorities)?;
+        let mut genesis = self.founding.iter().map(|it| it.genesis.to_toml());
+        genesis.try_for_each(|text| write_public(&directory.join(GENESIS_FILE), &text))
+    }
+}
