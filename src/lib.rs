@@ -15,8 +15,10 @@
 //! Open a [`Node`], and use it at the level that fits:
 //!
 //! - [`Node::propose`] and [`Node::subscribe`] replicate frames, of any bytes with [`Stateless`].
+//!   [`Node::propose_all`] replicates many in order.
 //! - [`Node::kv`], [`Node::locks`] and [`Node::event_store`] are complete services.
 //! - [`state`] replicates a Rust type of your own, and [`database`] a database of your own.
+//! - [`found_cluster`] configures several nodes and a client, which talk over QUIC.
 //! - [`Node::replicator`] is the trait [`Replicator`], on which all of these are built.
 //!
 //! ```
@@ -45,7 +47,7 @@
 //! | feature | adds |
 //! |---|---|
 //! | `local` (default), `raft`, `quorum` | the driver of that name |
-//! | `quic` | the transports `quic` and `tcp`, their TLS certificates, and `Client` |
+//! | `quic` | the transports `quic` and `tcp`, their TLS certificates, `found_cluster` and `Client` |
 //! | `watch` (default), `audit`, `ndjson`, `testing` | the module of that name |
 //! | `json` | the JSON codec for typed events |
 //!
@@ -55,8 +57,8 @@
 //! |---|---|
 //! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`Stateless`], [`CloseReport`],
 //! [`builtin`] |
-//! | connect to a cluster | [`Client`], [`ClientConfig`], [`ClientTransport`],
-//! [`read_signing_key`], [`tls`] |
+//! | found a cluster, and connect to it | [`found_cluster`], [`FoundedCluster`], [`Client`],
+//! [`ClientConfig`], [`ClientTransport`], [`read_signing_key`], [`tls`] |
 //! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`],
 //! [`etcd`], [`access`], [`moves`], [`ndjson`] |
 //! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`],
@@ -127,6 +129,7 @@
     doc = "[`Authorizer`]: #cargo-features\n[`Client`]: #cargo-features",
     doc = "[`ClientConfig`]: #cargo-features\n[`ClientError`]: #cargo-features",
     doc = "[`ClientTransport`]: #cargo-features",
+    doc = "[`found_cluster`]: #cargo-features\n[`FoundedCluster`]: #cargo-features",
     doc = "[`NetworkConfig`]: #cargo-features\n[`NetworkStatus`]: #cargo-features",
     doc = "[`read_signing_key`]: #cargo-features\n[`tls`]: #cargo-features"
 )]
@@ -161,6 +164,8 @@ mod duration;
 mod error;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod forming;
+#[cfg(feature = "quic")]
+mod found_cluster;
 mod leadership;
 #[cfg(feature = "quic")]
 mod life;
@@ -224,6 +229,8 @@ pub use config::{
 };
 pub use drivers::Drivers;
 pub use error::NodeError;
+#[cfg(feature = "quic")]
+pub use found_cluster::{FoundedCluster, found_cluster};
 pub use leadership::{Leadership, LeadershipWatch};
 pub use measurement::Measurement;
 pub use node::{Namespaces, Node};

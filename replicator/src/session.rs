@@ -3,6 +3,7 @@
 mod attempt;
 mod error;
 mod pool;
+mod sequence;
 mod window;
 
 use std::fmt;
@@ -131,8 +132,7 @@ impl Session {
         within: Duration,
     ) -> Result<Commit, SessionError> {
         let now = self.replicator.now();
-        // If the deadline overflows, wait for one day.
-        let deadline = now.checked_add(within).unwrap_or(now + Duration::from_secs(24 * 60 * 60));
+        let deadline = deadline_after(now, within);
         let mut started_at = Some(now);
         loop {
             let error = match self.submit(&mut attempt, started_at.take(), deadline).await {
@@ -215,23 +215,15 @@ impl Session {
     ) -> Result<Decision, ProposeError> {
         let Attempt { frame, ticket, earlier_payloads, .. } = attempt;
         let proposal = Proposal::begin(ticket);
-        // A clone of the attempt may have renewed the id.
-        frame.id = proposal.id;
-        frame.settled = proposal.start.settled;
-        if proposal.is_redirected {
-            frame.shard = frame.shard.in_group(proposal.group);
-        }
+        proposal.address(frame);
         if proposal.start.needs_opening {
-            let opened = self
-                .open(frame, (&ticket.pool, proposal.group), proposal.signer.as_deref(), deadline)
-                .await;
+            let opened = self.open(frame, &proposal, deadline).await;
             if opened != Ok(true) {
                 proposal.end(false);
                 return opened.map(|_| Decision::Timeout);
             }
-            lock(&ticket.pool).mark_opened(proposal.group, frame.id.session, &frame.shard);
         }
-        if let Err(error) = sign(proposal.signer.as_deref(), frame) {
+        if let Err(error) = sign(proposal.signer.as_deref(), std::slice::from_mut(frame)) {
             proposal.end(false);
             return Err(error);
         }
@@ -280,10 +272,11 @@ impl Session {
     async fn open(
         &self,
         frame: &Frame,
-        (pool, group): (&Mutex<Pool>, GroupId),
-        signer: Option<&Signer>,
+        proposal: &Proposal<'_>,
         deadline: Instant,
     ) -> Result<bool, ProposeError> {
+        let (pool, group) = (&*proposal.ticket.pool, proposal.group);
+        let signer = proposal.signer.as_deref();
         loop {
             let open = match signer {
                 Some(signer) => {
@@ -295,7 +288,10 @@ impl Session {
             };
             let left = deadline.saturating_duration_since(self.replicator.now());
             match self.replicator.propose(open.clone(), left).await? {
-                Decision::Accept(_) => return Ok(true),
+                Decision::Accept(_) => {
+                    lock(pool).mark_opened(group, frame.id.session, &frame.shard);
+                    return Ok(true);
+                }
                 // The frame is not proposed. The next attempt retries the opening.
                 Decision::Timeout | Decision::Undecided => return Ok(false),
                 // The log time of an idle group was stale. This decision updated it, so retry.
@@ -329,9 +325,13 @@ fn redirection(frame: &Frame, rejection: &Rejection) -> Option<GroupId> {
     Moved::from_rejection(rejection).filter(|_| frame.valid_until.is_none()).map(|moved| moved.to)
 }
 
-fn sign(signer: Option<&Signer>, frame: &mut Frame) -> Result<(), ProposeError> {
-    let signed = signer.map_or(Ok(()), |signer| signer.sign(std::slice::from_mut(frame)));
-    signed.map_err(signing_error)
+/// Returns the end of a timeout. If that overflows, the caller waits for one day.
+fn deadline_after(now: Instant, within: Duration) -> Instant {
+    now.checked_add(within).unwrap_or(now + Duration::from_secs(24 * 60 * 60))
+}
+
+fn sign(signer: Option<&Signer>, frames: &mut [Frame]) -> Result<(), ProposeError> {
+    signer.map_or(Ok(()), |signer| signer.sign(frames)).map_err(signing_error)
 }
 
 fn signing_error(error: io::Error) -> ProposeError {

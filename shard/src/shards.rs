@@ -180,7 +180,7 @@ impl Shards {
     /// Returns whether an operation only extends leases.
     #[doc(hidden)]
     pub fn is_renewal(&self, payload: &[u8]) -> bool {
-        self.extensions.is_renewal(crate::access::operation_of(payload))
+        self.extensions.is_renewal(operation_of(payload))
     }
 
     /// Calls `read` with the value of `T` in a namespace, or with the default if it has none.

@@ -4,8 +4,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Accepted, Attempt, Bytes, Cursor, Decision, ReplicatorExt as _, Scope, SessionError, ShardKey,
-    SubscribeError, Subscription,
+    Accepted, Attempt, Bytes, Commit, Cursor, Decision, ReplicatorExt as _, Scope, SessionError,
+    ShardKey, SubscribeError, Subscription,
 };
 
 use super::Node;
@@ -37,6 +37,51 @@ impl<S: ?Sized> Node<S> {
     /// Dropping the future leaves the outcome unknown, as a timeout does.
     pub async fn propose(&self, frame: &Attempt) -> Result<Decision, SessionError> {
         self.session.decide(frame, PROPOSE_TIMEOUT).await
+    }
+
+    /// Proposes any number of payloads in order, and calls `report` with the index and the outcome
+    /// of each.
+    ///
+    /// The frames share flushes, and each is applied at most once, also through a failover. The
+    /// call gives up when no frame is decided for `within`. [`Session::propose_all`] has the
+    /// details, and also serves clients.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use quorate::kv::Op;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// let tasks = quorate::ShardKey::new("acme", "tasks")?;
+    /// let put = |n: u32| (tasks.clone(), Op::put(&n.to_be_bytes(), b"open").encode());
+    /// let mut accepted = 0;
+    /// node.propose_all((0..5000).map(put), Duration::from_secs(30), |_index, outcome| {
+    ///     accepted += usize::from(outcome.is_ok());
+    /// })
+    /// .await?;
+    /// assert_eq!(accepted, 5000);
+    /// # Ok(node.close().await?)
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The first frame that is not accepted ends the call with its error. All frames before it are
+    /// accepted, and **some later ones may be**. A payload without a report is never applied.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the outcomes unknown for the payloads that were taken and not yet
+    /// reported.
+    ///
+    /// [`Session::propose_all`]: crate::Session::propose_all
+    pub async fn propose_all<P: Into<Bytes>>(
+        &self,
+        payloads: impl IntoIterator<Item = (ShardKey, P)>,
+        within: Duration,
+        report: impl FnMut(usize, &Result<Commit, SessionError>),
+    ) -> Result<(), SessionError> {
+        self.session.propose_all(payloads, within, report).await
     }
 
     /// Calls `handler` with the accepted frames in `scope` after `from`, whichever node proposed

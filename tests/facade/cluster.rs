@@ -19,6 +19,8 @@ mod mistakes;
 #[cfg(feature = "watch")]
 mod moves;
 mod paused_time;
+#[cfg(feature = "local")]
+mod propose_all;
 mod real_types;
 mod route;
 mod runner;

@@ -12,6 +12,8 @@ mod driver_switch;
 mod error_kinds;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod forming;
+#[cfg(all(feature = "local", feature = "quic", feature = "quorum", feature = "raft"))]
+mod found_cluster;
 #[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
 mod frames;
 mod moves;

@@ -18,7 +18,7 @@ pub enum SetupError {
         .0.display())]
     NotEmpty(PathBuf),
     /// A file cannot be read, parsed or written.
-    #[error("{}: {1}", .0.display())]
+    #[error("{path}: {1}", path = .0.display())]
     File(PathBuf, #[source] Box<dyn Error + Send + Sync>),
     /// The system cannot generate a key.
     #[error(transparent)]

@@ -1,22 +1,30 @@
 //! The program of "Several nodes" in `docs/embedding.md`, for `tests/cli/embedding.rs`.
 
-use quorate::{Config, Cursor, Decision, Node, Scope, ShardKey, kv::Op};
+use std::{error::Error, time::Duration};
+
+use quorate::kv::PutOptions;
+use quorate::{Client, Cursor, Node, Scope, ShardKey, found_cluster};
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let file = std::env::args().nth(1).ok_or("usage: tasks NODE.toml")?;
-    let node = Node::open(Config::builder().file(file)?.build()?).await?;
-    let printer = node.subscribe(Scope::All, Cursor::now(), |frames, _cursor| {
-        frames.iter().for_each(|it| println!("{} in {}", it.position, it.frame.shard));
-        Ok(())
-    });
-    let printer = printer.await?;
-    let frame = node.frame(&ShardKey::new("acme", "tasks")?, Op::put(b"7", b"ship it").encode());
-    match node.propose(&frame).await? {
-        Decision::Accept(commit) => printer.wait_handled(commit.position).await?,
-        Decision::Reject(why) => println!("rejected: {why}"),
-        Decision::Timeout | Decision::Undecided => println!("unknown: propose this frame again"),
+async fn main() -> Result<(), Box<dyn Error>> {
+    let cluster = found_cluster("cluster", "raft", &["127.0.0.1:0"; 3])?;
+    let argument = std::env::args().nth(1).ok_or("usage: tasks 1|2|3|NAMESPACE")?;
+    if let Ok(number @ 1..=3) = argument.parse::<usize>() {
+        let node = Node::open(cluster.nodes[number - 1].clone()).await?;
+        let printer = node.subscribe(Scope::All, Cursor::now(), |frames, _cursor| {
+            frames.iter().for_each(|it| println!("{} in {}", it.position, it.frame.shard));
+            Ok(())
+        });
+        let _printer = printer.await?;
+        node.serve_clients()?;
+        println!("ready");
+        // The other nodes need this node's vote.
+        return std::future::pending().await;
     }
-    node.serve_clients()?;
-    std::future::pending().await
+    let (client, namespace) =
+        (Client::connect(cluster.client).await?, ShardKey::new("acme", &argument)?);
+    let patient = PutOptions::default().within(Duration::from_secs(60));
+    println!("put at {}", client.kv().put(&namespace, b"7", b"ship it", patient).await?.position);
+    client.close().await;
+    Ok(())
 }

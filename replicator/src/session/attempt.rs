@@ -99,6 +99,14 @@ impl Ticket {
         (state.group, state.is_redirected, state.submitted) = (group, true, false);
     }
 
+    pub(super) fn id(&self) -> FrameId {
+        lock(&self.state).id
+    }
+
+    pub(super) fn group(&self) -> GroupId {
+        lock(&self.state).group
+    }
+
     pub(super) fn may_commit(&self) -> bool {
         lock(&self.state).may_commit()
     }
@@ -135,10 +143,10 @@ impl fmt::Debug for Ticket {
 
 /// A proposal in progress. While it exists, the attempt keeps its id.
 pub(super) struct Proposal<'a> {
-    ticket: &'a Arc<Ticket>,
-    pub(super) id: FrameId,
+    pub(super) ticket: &'a Arc<Ticket>,
+    id: FrameId,
     pub(super) group: GroupId,
-    pub(super) is_redirected: bool,
+    is_redirected: bool,
     pub(super) signer: Option<Arc<Signer>>,
     pub(super) start: Start,
     /// True from the start, because a cancelled proposal may have reached the log.
@@ -161,6 +169,16 @@ impl<'a> Proposal<'a> {
             start,
             submitted: true,
             is_last: false,
+        }
+    }
+
+    /// Gives the frame its present id and group. A clone of the attempt may have changed them.
+    #[inline]
+    pub(super) fn address(&self, frame: &mut Frame) {
+        frame.id = self.id;
+        frame.settled = self.start.settled;
+        if self.is_redirected {
+            frame.shard = frame.shard.in_group(self.group);
         }
     }
 
