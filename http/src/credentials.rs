@@ -136,8 +136,9 @@ impl Credentials {
     }
 
     fn reload(&self) -> Result<(), ServerError> {
-        let tokens = self.reload_part(Part::Tokens);
-        self.reload_part(Part::Tls).and(tokens)
+        let (tokens, tls) = (self.reload_part(Part::Tokens), self.reload_part(Part::Tls));
+        // The error of the tokens comes first, because it says who still has access.
+        tokens.and(tls)
     }
 
     fn reload_part(&self, part: Part) -> Result<(), ServerError> {
@@ -155,17 +156,17 @@ impl Credentials {
     fn report(&self, node: &AnyNode) {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let message = |failure| format!("the HTTP server cannot reload: {failure}");
-        node.report_problem(
-            ProblemKind::HttpReloadFailed,
-            failures.iter().flatten().next().map(message),
-        );
+        let failures = failures.iter().flatten().map(message);
+        node.report_problem(ProblemKind::HttpReloadFailed, failures.reduce(|a, b| a + ". " + &b));
     }
 
     fn reload_tokens(&self, http: &HttpConfig) -> Result<(), ServerError> {
-        if let Some(path) = if_set(&http.tokens_file) {
-            self.tokens.send_replace(Tokens::load(path)?);
-        }
-        Ok(())
+        let Some(path) = if_set(&http.tokens_file) else { return Ok(()) };
+        // Requests must not wait for the file.
+        let mut tokens = self.tokens.borrow().clone();
+        let reloaded = tokens.reload(path);
+        self.tokens.send_replace(tokens);
+        reloaded
     }
 
     fn reload_tls(&self, http: &HttpConfig, network: &NetworkConfig) -> Result<(), ServerError> {

@@ -28,7 +28,7 @@ pub enum ServerError {
     Tokens {
         /// The file.
         path: PathBuf,
-        /// The problem and how to fix it. It never quotes the file.
+        /// The problem and how to fix it. It never quotes a token.
         problem: String,
     },
     /// The address cannot be bound.

@@ -19,14 +19,47 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 /// The shortest token. The server does not limit the rate of guesses.
 const TOKEN_BYTES_MIN: usize = 32;
 
+/// The most names that a message lists.
+const NAMES_MAX: usize = 100;
+
 /// The names and hashes of the valid tokens.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Tokens(Vec<(Arc<str>, String)>);
 
 impl Tokens {
-    pub(crate) fn load(path: &Path) -> Result<Self, ServerError> {
-        let tokens = read(path).and_then(|text| Self::parse(&text));
-        tokens.map_err(|problem| ServerError::Tokens { path: path.into(), problem })
+    /// Replaces the tokens with those in the file.
+    ///
+    /// A file that other users can access adds no token, but still removes those that it lacks:
+    /// taking access away must not depend on the umask of an editor.
+    pub(crate) fn reload(&mut self, path: &Path) -> Result<(), ServerError> {
+        let had_tokens = !self.0.is_empty();
+        let mut problem = match read(path).map(|(text, mode)| (Self::parse(&text), mode)) {
+            Ok((Ok(tokens), None)) => {
+                *self = tokens;
+                return Ok(());
+            }
+            Ok((listed, Some(mode))) => {
+                if let Ok(listed) = listed {
+                    self.0.retain(|token| listed.0.contains(token));
+                }
+                format!("other users can access it (mode {mode:04o}); {}", key_file::ADVICE)
+            }
+            Ok((Err(problem), None)) | Err(problem) => problem,
+        };
+        if had_tokens {
+            problem += &format!("; until then, {}", self.describe());
+        }
+        Err(ServerError::Tokens { path: path.into(), problem })
+    }
+
+    /// Says which tokens work.
+    fn describe(&self) -> String {
+        let names = Vec::from_iter(self.0.iter().take(NAMES_MAX).map(|(name, _)| &**name));
+        match (names.join(", "), self.0.len() - names.len()) {
+            _ if names.is_empty() => "no token works".into(),
+            (names, 0) => format!("only these tokens work: {names}"),
+            (names, more) => format!("only these tokens work: {names}, and {more} more"),
+        }
     }
 
     /// Errors name only the line number, because any word of a wrong line may be a secret.
@@ -103,15 +136,13 @@ impl fmt::Debug for Tokens {
     }
 }
 
-fn read(path: &Path) -> Result<String, String> {
+/// Returns the text of the file, and its mode if that exposes it to other users.
+fn read(path: &Path) -> Result<(String, Option<u32>), String> {
     let file = File::open(path).map_err(|error| error.to_string())?;
     let metadata = file.metadata().map_err(|error| error.to_string())?;
-    if let Some(mode) = key_file::exposed_mode(&metadata).filter(|_| !metadata.is_dir()) {
-        return Err(format!("other users can access it (mode {mode:04o}); {}", key_file::ADVICE));
-    }
     let mut text = String::new();
     file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| error.to_string())?;
-    Ok(text)
+    Ok((text, key_file::exposed_mode(&metadata)))
 }
 
 #[cfg(test)]

@@ -62,6 +62,28 @@ async fn reload_revokes_a_token_on_an_open_connection() {
 }
 
 #[tokio::test]
+async fn file_that_others_can_read_removes_tokens_and_adds_none() {
+    let served = Served::start().await;
+    let (file, added) = (served.dir.path().join("tokens"), "c".repeat(32));
+    let works = async |token: &str| {
+        status_with(&served, &[("authorization", &format!("Bearer {token}"))]).await == 200
+    };
+    write_secret(&file, &format!("kept {TOKEN}\nleaked {OTHER_TOKEN}"));
+    served.server.reload().unwrap();
+    fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
+    for (text, names, expected) in [
+        ("half-written".into(), "work: kept, leaked", [true, true, false]),
+        (format!("kept {TOKEN}\nadded {added}"), "work: kept", [true, false, false]),
+        (format!("renamed {TOKEN}\nleaked {OTHER_TOKEN}"), "no token works", [false; 3]),
+    ] {
+        fs::write(&file, text).unwrap();
+        let error = served.server.reload().unwrap_err().to_string();
+        assert!(error.contains("mode 0644") && error.ends_with(names), "{error}");
+        assert_eq!([works(TOKEN).await, works(OTHER_TOKEN).await, works(&added).await], expected);
+    }
+}
+
+#[tokio::test]
 async fn token_ends_by_itself_once_it_has_left_its_file() {
     let served = Served::start().await;
     write_secret(&served.dir.path().join("tokens"), &format!("new {OTHER_TOKEN}\n"));

@@ -258,9 +258,7 @@ fn reload_http(node: &AnyNode, servers: &[http::Server], status_log: &StatusLog)
     // Each server reports its own outcome, so the success of one may have hidden this failure.
     let message = format!("the HTTP server cannot reload: {problem}");
     node.report_problem(ProblemKind::HttpReloadFailed, Some(message));
-    status_log.log(&format!(
-        "failed to reload a file of its HTTP server, and keeps the old contents: {problem}"
-    ));
+    status_log.log(&format!("failed to reload a file of its HTTP server: {problem}"));
 }
 
 async fn close_http(servers: Vec<http::Server>) {

@@ -66,7 +66,7 @@ impl Renewals {
                     self.loaded = Some(self.seen.clone());
                 }
                 Err(error) if self.loaded.take().is_some() => {
-                    tracing::warn!("{owner} keeps its old credentials: {error}");
+                    tracing::warn!("{owner} cannot load its changed credentials: {error}");
                 }
                 Err(_) => {}
             }
