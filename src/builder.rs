@@ -326,6 +326,11 @@ impl NodeBuilder {
             env.durability = config.node.durability;
             env.members = members;
             env.transport = transport.clone();
+            // A node without peers serves no client until it has replayed its log.
+            #[cfg(feature = "quic")]
+            if let Some(shards) = shards.filter(|_| transport.is_some()).cloned() {
+                env.on_unapplied = Some(Arc::new(move |frame| shards.expect_policy_of(frame)));
+            }
             let kind = &config.driver.kind;
             let (table, location) = config.erased_table("driver", kind);
             let opened = registry.open(kind, table, env, machine).await;

@@ -100,6 +100,10 @@ impl Life {
             return life;
         }
         life.handle(Event::Observed(life.observation_of(&status)));
+        if life.shards.as_ref().is_some_and(Shards::expects_policy) {
+            let own = Arc::clone(&life);
+            tasks.spawn(async move { own.await_expected_policy().await.unwrap_or_default() });
+        }
         let has_disk = config.node.durability == Durability::Disk;
         tasks.spawn(async move {
             tokio::select! {
@@ -213,11 +217,7 @@ impl Life {
     async fn catch_up(&self) -> Option<()> {
         loop {
             let replicator = self.replicator.upgrade()?;
-            let shards = replicator.shard_of_each_active_group();
-            let barriers = shards
-                .iter()
-                .map(|it| replicator.read_barrier(it, Consistency::Linearizable, ATTEMPT_TIMEOUT));
-            let passed = join_unordered(barriers.collect()).await;
+            let passed = barriers(&replicator).await;
             // Each group has all revocations, so one without a quorum need not hold up a member.
             let has_rules = self.cycle.stage().admits(false) || passed.iter().all(has_answered);
             if has_rules && passed.iter().any(Result::is_ok) {
@@ -231,6 +231,14 @@ impl Life {
             }
             sleep(INTERVALS[0]).await;
         }
+    }
+
+    /// Waits until each group has applied or dropped the rules that its log had at the start.
+    async fn await_expected_policy(&self) -> Option<()> {
+        while !barriers(&self.replicator.upgrade()?).await.iter().all(Result::is_ok) {
+            sleep(INTERVALS[1]).await;
+        }
+        self.shards.as_ref().map(Shards::stop_expecting_policy)
     }
 
     fn lacks_first_rule(&self) -> bool {
@@ -279,6 +287,13 @@ impl Life {
             let _ = timeout(INTERVALS[1], self.cycle.until(|now| *now != stage)).await;
         }
     }
+}
+
+/// Tries a linearizable barrier in each group.
+async fn barriers(replicator: &Arc<dyn Replicator>) -> Vec<Result<Position, ReadError>> {
+    let shards = replicator.shard_of_each_active_group();
+    let barrier = |it| replicator.read_barrier(it, Consistency::Linearizable, ATTEMPT_TIMEOUT);
+    join_unordered(shards.iter().map(barrier).collect()).await
 }
 
 /// Returns whether a group has caught up, or has stopped and so serves nothing.

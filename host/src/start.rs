@@ -6,12 +6,12 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_engine::engine::RetainedLog;
-use quorate_engine::{Backlog, RecoveredCheckpoint, SharedLinks, Stamp, Start};
+use quorate_engine::{Backlog, DecodedBatch, RecoveredCheckpoint, SharedLinks, Stamp, Start};
 use quorate_replicator::{
-    Capabilities, Capability, Durability, Env, GroupId, GroupStatus, OpenError, Replicator,
+    Capabilities, Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, Replicator,
     StateMachine, Stateless, Timeline, Transport,
 };
-use quorate_storage::{Group, Scrubber};
+use quorate_storage::{Body, Entry, Group, Index, Scrubber};
 use tokio::runtime::Handle;
 
 use crate::added_groups::AddedGroups;
@@ -118,6 +118,9 @@ pub(crate) fn start(
         let covered = checkpoint_of(&stored);
         let foreign = edits.as_ref().map(|it| it.foreign(group, &stored)).unwrap_or_default();
         ends.push(covered.max(stored.recovered.entries.last().map_or(0, |it| it.index)));
+        if let Some(on_unapplied) = &env.on_unapplied {
+            frames_after(covered, &stored.recovered.entries).for_each(|it| on_unapplied(&it));
+        }
         let start = Start {
             members: env.members.clone(),
             incarnation: opened.directory.store(),
@@ -324,6 +327,15 @@ pub(crate) fn start(
         watchdog,
         failed_subscriptions: Arc::default(),
     }))
+}
+
+/// Returns the frames of the entries after `index`. No node applies a batch that it cannot decode.
+fn frames_after(index: Index, entries: &[Entry]) -> impl Iterator<Item = Frame> {
+    let decode = move |entry: &Entry| match &entry.body {
+        Body::Frames(bytes) if entry.index > index => DecodedBatch::decode(bytes).ok(),
+        _ => None,
+    };
+    entries.iter().filter_map(decode).flat_map(|batch| batch.frames)
 }
 
 /// Checks that a node with peers has a transport.

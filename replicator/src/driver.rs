@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    Clock, Durability, ErrorKind, NodeId, OpenError, Replicator, StateMachine, Transport,
+    Clock, Durability, ErrorKind, Frame, NodeId, OpenError, Replicator, StateMachine, Transport,
     into_error,
 };
 
@@ -42,7 +42,7 @@ pub trait Driver: Send + Sync + 'static {
 }
 
 /// The environment of a driver, including every source of nondeterminism.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Env {
     /// This node.
@@ -60,6 +60,25 @@ pub struct Env {
     /// The seed for all random choices of the driver. With a real transport, the host mixes
     /// randomness in, so that a restarted node does not reuse ids.
     pub seed: u64,
+    /// A driver calls this, while it opens, with each frame that its log has beyond its state,
+    /// whether or not the frame is decided. A node finds access rules in this way.
+    #[allow(clippy::type_complexity, reason = "an alias would be a further public name")]
+    pub on_unapplied: Option<Arc<dyn Fn(&Frame) + Send + Sync>>,
+}
+
+impl fmt::Debug for Env {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, members, transport, data_dir, durability, clock, seed, .. } = self;
+        f.debug_struct("Env")
+            .field("node", node)
+            .field("members", members)
+            .field("transport", transport)
+            .field("data_dir", data_dir)
+            .field("durability", durability)
+            .field("clock", clock)
+            .field("seed", seed)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Env {
@@ -78,6 +97,7 @@ impl Env {
             durability: Durability::Disk,
             clock,
             seed,
+            on_unapplied: None,
         }
     }
 }

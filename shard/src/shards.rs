@@ -2,13 +2,19 @@
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_replicator::{GroupId, LogTime, Position, ReadError, Replicator, Route, ShardKey};
+use quorate_replicator::{
+    Frame, GroupId, LogTime, Position, ReadError, Replicator, Route, ShardKey,
+};
 
-use crate::access::{Policy, PolicyObserver, Published, is_policy_query, is_revocations_query};
+use crate::access::{
+    Policy, PolicyObserver, Published, is_change, is_policy_query, is_revocations_query,
+    operation_of,
+};
 use crate::cold::cooling::{Cooling, GroupCooling};
 use crate::cold::status::ColdStatus;
 use crate::effort::{Accountant, SLOW_ROWS};
@@ -440,6 +446,26 @@ impl Shards {
     #[inline]
     pub fn has_policy(&self) -> bool {
         self.policies.exists()
+    }
+
+    /// Makes this node [expect a policy](Self::expects_policy) if `frame`, which it has stored but
+    /// not applied, changes one.
+    pub fn expect_policy_of(&self, frame: &Frame) {
+        if is_change(operation_of(&frame.payload)) {
+            self.policies.is_expected.store(true, Ordering::Release);
+        }
+    }
+
+    /// Returns whether this node may have a policy in its log that it has not applied since its
+    /// start. A server must then confirm its rules with a quorum, even if it knows of none.
+    #[inline]
+    pub fn expects_policy(&self) -> bool {
+        self.policies.is_expected.load(Ordering::Acquire)
+    }
+
+    /// Records that all groups have caught up since the start.
+    pub fn stop_expecting_policy(&self) {
+        self.policies.is_expected.store(false, Ordering::Release);
     }
 
     /// Returns the access policy of the group of `shard`, as applied on this node.

@@ -135,7 +135,8 @@ impl Rights {
         need: Need<'_>,
         within: Duration,
     ) -> Result<(), KvReadError> {
-        if !self.is_enforced(need) {
+        // In this order, because the node applies an expected rule before it stops expecting it.
+        if !self.shards.expects_policy() && !self.is_enforced(need) {
             return Ok(());
         }
         let level = match self.check(need) {

@@ -15,6 +15,8 @@ use crate::envelope;
 pub(crate) struct Published {
     /// Whether any group has ever had a policy. Requests skip all checks until then.
     exists: AtomicBool,
+    /// Whether the log had a change of the policy at the start, which may not be applied yet.
+    pub(crate) is_expected: AtomicBool,
     by_group: RwLock<Vec<Arc<Policy>>>,
     pub(crate) observer: OnceLock<Arc<dyn PolicyObserver>>,
 }

@@ -301,3 +301,52 @@ async fn node_that_missed_a_revocation_proposes_nothing_for_its_clients() {
     let stored = nodes[0].kv().get(&shard, b"late", Default::default()).await.unwrap();
     assert_eq!(stored.entry, None);
 }
+
+/// The nodes of a test cluster store no `STAGE`.
+#[cfg(feature = "quic")]
+#[tokio::test(start_paused = true)]
+async fn node_that_starts_with_an_unapplied_rule_serves_no_data_until_it_has_a_quorum() {
+    use quorate::kv::ReadOptions;
+    use tokio::time::sleep;
+
+    for has_rule in [false, true] {
+        let mut cluster = raft(GROUPS).await;
+        let first = id(nodes::<1>(&cluster)[0]);
+        put(cluster.node(first).kv(), &shard()).await.unwrap();
+        sleep(MINUTE).await;
+        let access = cluster.node(first).access();
+        let grant = access.grant("admin", "*".parse().unwrap(), &[Right::Admin], MINUTE);
+        // The leader can read the old policy, but its entries stay in its own log.
+        let no_entries = quorate::testing::LinkFaults::none().delay(MINUTE / 600..=MINUTE / 600);
+        cluster.hub().set_faults(&no_entries).unwrap();
+        let hub = cluster.hub();
+        let is_proposed = || cluster.node(first).status().groups.iter().any(|it| it.in_flight > 0);
+        let cut_off = async {
+            while !is_proposed() || cluster.node(first).status().groups[0].sessions == 0 {
+                sleep(MINUTE / 60_000).await;
+            }
+            hub.disconnect(first);
+        };
+        let granted = async move { tokio::join!(grant, cut_off).0 };
+        match has_rule {
+            true => assert!(granted.await.is_err()),
+            false => drop(granted),
+        }
+        cluster.partition(&[first]);
+        cluster.restart(first).await.unwrap();
+        sleep(MINUTE).await;
+
+        let stranger = cluster.node(first).authorizer("stranger");
+        let (kv, shard) = (stranger.kv().unwrap(), shard());
+        let reads = async || kv.get(&shard, b"key", ReadOptions::local()).await.is_ok();
+        assert!(!cluster.node(first).shards().has_policy());
+        assert_eq!((reads().await, stranger.check_monitor().is_ok()), (!has_rule, true));
+
+        // The other nodes have dropped the rule, so local reads need no quorum again.
+        cluster.heal();
+        sleep(MINUTE).await;
+        cluster.partition(&[first]);
+        sleep(MINUTE).await;
+        assert!(reads().await);
+    }
+}
