@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use quorate::builtin::shell_word;
-use quorate::{Config, builtin};
+use quorate::{Config, Tolerance, builtin};
 use quorate_backup::{Repository, RestoreOptions, RestorePoint, Restored};
 use serde_json::{Value, json};
 
@@ -53,6 +53,12 @@ pub(crate) async fn run(
              again{place}; before you start other nodes, run `quorate certs revoke --again \
              --authority DIR`, and check the access rules\n"
         ));
+    }
+    if plug_ins::tolerance(&restored.backup.head.driver) == Some(Tolerance::Lies) {
+        eprint_line(
+            "warning: signing keys that were replaced after this backup are valid again; before \
+             you admit clients, repeat each `quorate access key NAME KEY`\n",
+        );
     }
     print_done(output, || as_json(&restored), || as_text(&config, &restored, *at));
     Ok(Exit::Done)

@@ -123,6 +123,11 @@ fn rules_without_keys_stop_a_switch_to_quorum_and_can_be_removed_after_a_restore
     refused(&put(), 5, &["another driver", "access disable"]);
     assert_eq!(restored(&["access", "disable"]).code, 0);
     assert_eq!(put().code, 0);
+
+    assert!(!restore.err.contains("access key"), "{}", restore.err);
+    assert_eq!(restored(&["backup", "of-validator"]).code, 0);
+    let again = place.run_bare(&["--data-dir", "again", "restore", "of-validator"]);
+    assert!(again.code == 0 && again.err.contains("`quorate access key"), "{}", again.err);
 }
 
 #[test]
