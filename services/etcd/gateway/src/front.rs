@@ -88,7 +88,7 @@ impl Front {
             && content_type.is_some_and(|it| it.starts_with(b"application/grpc"));
         let encoding = if is_grpc { Encoding::Grpc } else { Encoding::Json };
         let path = request.uri().path();
-        if matches!(path, "/version" | "/health" | "/livez" | "/readyz") {
+        if health::PATHS.contains(&path) {
             return Box::pin(health::probe(request.uri(), &self.kv, self.shared.node.as_deref()))
                 .await;
         }
@@ -148,12 +148,18 @@ impl Front {
         let allowed =
             head.headers.get("grpc-timeout").and_then(|it| wire::parse_timeout(it.as_bytes()));
         let deadline = allowed.and_then(|time| Instant::now().checked_add(time));
-        let mut interrupted = interruption(token, needs_leader.then_some(leader)).boxed();
+        let leader = needs_leader.then_some(leader);
+        let mut interrupted = interruption(token, leader.clone()).boxed();
         if let Some(status) = (&mut interrupted).now_or_never() {
             return Err(status);
         }
         let seat =
             tenant.account.streams.try_take(route.lasts().into()).ok_or(TOO_MANY_REQUESTS)?;
+        if let Some(leader) = leader
+            && Box::pin(leader.is_missing()).await
+        {
+            return Err(NO_LEADER.into());
+        }
         let waits = route.waits();
         let executed = pin!(self.execute(route, &tenant, call, &recipient.holder));
         let reply = tokio::select! {

@@ -17,6 +17,17 @@ use crate::respond::{Reply, json_response};
 /// How long a probe waits for a quorum. Kubernetes waits one second by default.
 const TIMEOUT: Duration = Duration::from_millis(800);
 
+/// The paths of the probes.
+pub(crate) const PATHS: [&str; 7] = [
+    "/version",
+    "/health",
+    "/livez",
+    "/livez/serializable_read",
+    "/readyz",
+    "/readyz/linearizable_read",
+    "/readyz/serializable_read",
+];
+
 // The states of gRPC's health service.
 const SERVING: u32 = 1;
 const NOT_SERVING: u32 = 2;
@@ -27,8 +38,9 @@ pub(crate) async fn probe(uri: &Uri, kv: &Kv, node: Option<&Node>) -> Response {
         let versions = json!({ "etcdserver": VERSION, "etcdcluster": VERSION });
         return json_response(StatusCode::OK, versions.to_string().into());
     }
-    let is_liveness =
-        path == "/livez" || path == "/health" && parameters.any(|it| it == "serializable=true");
+    let is_liveness = path == "/livez"
+        || path.ends_with("/serializable_read")
+        || path == "/health" && parameters.any(|it| it == "serializable=true");
     let level = if is_liveness { Consistency::Local } else { Consistency::Linearizable };
     let shard = ShardKey::new("quorate", "ready").expect("both names are valid");
     let is_healthy = kv.session().replicator().read_barrier(&shard, level, TIMEOUT).await.is_ok()

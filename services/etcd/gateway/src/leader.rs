@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate::Health;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
@@ -13,6 +14,9 @@ use tonic::Code;
 use crate::tenant::Tenant;
 
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
+
+/// Enough for the election after a leader was killed.
+const FAILOVER_TIME: Duration = Duration::from_millis(250);
 
 /// The pause between two reads.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,13 +48,32 @@ impl Leader {
         let _ = is_lost.wait_for(|is_lost| *is_lost).await;
     }
 
+    /// Returns whether a new call should fail before it begins. Later it may have written.
+    ///
+    /// A node that is not ready must first confirm a read. If it knows no leader either, it waits
+    /// only as long as a failover takes.
+    pub(crate) async fn is_missing(&self) -> bool {
+        let Tenant { shared, kv, shard, .. } = &*self.tenant;
+        let node =
+            shared.node.as_ref().map_or_else(|| kv.session().replicator(), |it| it.replicator());
+        if !matches!(node.health(), Health::Waiting { .. }) {
+            return false;
+        }
+        let leader = node.group_status(node.group(shard)).and_then(|group| group.leader);
+        !self.reads(if leader.is_some() { LEADERLESS_AFTER } else { FAILOVER_TIME }).await
+    }
+
+    async fn reads(&self, within: Duration) -> bool {
+        let read = timeout(within, self.tenant.summary(false)).await;
+        read.is_ok_and(|it| !it.is_err_and(|status| status.code() == Code::Unavailable))
+    }
+
     /// Reads for as long as a call needs a leader, or there is none.
     async fn probe(self: Arc<Self>, is_lost: watch::Sender<bool>) {
         let mut failing_since = None;
         loop {
             let began = failing_since.take().unwrap_or_else(Instant::now);
-            let read = timeout(LEADERLESS_AFTER, self.tenant.summary(false)).await;
-            if !read.is_ok_and(|it| !it.is_err_and(|status| status.code() == Code::Unavailable)) {
+            if !self.reads(LEADERLESS_AFTER).await {
                 failing_since = Some(began);
             }
             let now = failing_since.is_some_and(|since| since.elapsed() >= LEADERLESS_AFTER);

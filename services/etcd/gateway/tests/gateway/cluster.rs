@@ -58,6 +58,21 @@ async fn node_that_is_cut_off_ends_the_streams_that_require_a_leader() {
     assert_eq!(staying.drain().await.0, []);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_call_that_requires_a_leader_fails_before_it_writes() {
+    let hub = MemoryHub::new(1);
+    let ((one, cut_off), _two, _three) =
+        tokio::join!(member(&hub, 1, None), member(&hub, 2, None), member(&hub, 3, None));
+    until_async("a put", PATIENCE, || async { cut_off.put("a", "1").await.is_ok() }, |it| *it)
+        .await;
+    hub.disconnect(NodeId::new(1));
+    let leader = || async { one.node.status().groups[0].leader };
+    until_async("no leader", PATIENCE, leader, Option::is_none).await;
+    let put = cut_off.with("hasleader", "true").put("b", "2").await;
+    assert_fails(put, Code::Unavailable, "etcdserver: no leader");
+    assert_eq!(one.node.status().groups[0].in_flight, 0);
+}
+
 /// A restarted node would otherwise show an older revision than before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn starting_node_answers_no_serializable_read_before_it_has_caught_up() {
