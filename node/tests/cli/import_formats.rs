@@ -29,7 +29,15 @@ fn each_format_is_detected_and_bad_records_are_located() {
 #[test]
 fn malformed_file_is_refused_before_anything_is_imported() {
     let place = TestDir::new();
-    let files: [(&str, &[u8], &str); 4] = [
+    let files: [(&str, &[u8], &str); 8] = [
+        (
+            "1252.csv",
+            b"id;Name;Stra\xdfe\r\n7;Ada;Ring 1\r\n",
+            "1252.csv:1:9: the field is not UTF-8",
+        ),
+        ("key.csv", b"T\xedtulo\n\xedd,name\n7,Ada\n", "key.csv:2:1: the field is not UTF-8"),
+        ("open.csv", b"id,\"name\n1,Ada\n", "open.csv:1:4: the quote"),
+        ("inner.csv", b"id;\"na\"me\";x\n1;Ada;2\n", "inner.csv:1:4: the quoted field"),
         ("cut.json", br#"[{"id":1},{"id":2"#, "cut.json:1:18: the file ends before the array"),
         ("quote.csv", b"id,name\n1,Ada\n2,\"Bob\n3,Eve\n", "quote.csv:3:3: the quote"),
         ("title.csv", b"Report\nnr,name\n1,id\n", "title.csv:2: the header has no column `id`"),

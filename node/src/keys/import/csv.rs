@@ -36,19 +36,34 @@ impl Dialect {
     /// `is_usable` holds for the header comes first, and then the one with most columns.
     pub(super) fn detect(start: &[u8], is_usable: impl Fn(&[String]) -> bool) -> Self {
         let header = |dialect| Some(Rows::new(start, dialect).next().ok()??.1);
+        let rank = |dialect: &Self| match header(*dialect) {
+            Some(names) => (is_usable(&names), true, names.len()),
+            None => {
+                let names = dialect.guess_fields(start);
+                (is_usable(&names), false, names.len())
+            }
+        };
         // The last of equal dialects wins, which is the comma.
         let padded = DELIMITERS.into_iter().rev().map(|it| Self {
             delimiter: it,
             is_padded: true,
             has_quoting: true,
         });
-        let padded = padded.max_by_key(|it| header(*it).map(|it| (is_usable(&it), it.len())));
+        let padded = padded.max_by_key(rank);
         let padded = padded.expect("there are delimiters");
         let plain = Self { is_padded: false, ..padded };
         let has_padding = |names: Vec<String>| {
             names.len() > 1 && names[1..].iter().all(|name| name.starts_with(' '))
         };
         if header(plain).is_none_or(has_padding) { padded } else { plain }
+    }
+
+    /// Splits a first line that is malformed. It may still be the header, and its error is then the
+    /// one that the user needs.
+    pub(super) fn guess_fields(self, start: &[u8]) -> Vec<String> {
+        let line = start.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
+        let text = |field| String::from_utf8_lossy(field).trim_matches([' ', '"']).to_owned();
+        line.split(|byte| *byte == self.delimiter).take(FIELDS_MAX).map(text).collect()
     }
 }
 

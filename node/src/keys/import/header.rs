@@ -39,7 +39,7 @@ impl Header {
             let fields = match Rows::new(rest, dialect).next() {
                 Ok(Some((1, fields))) if !fields[0].starts_with("sep=") => fields,
                 Ok(_) => continue,
-                Err(_) => Vec::new(),
+                Err(_) => dialect.guess_fields(rest),
             };
             let skips_text = !above.is_empty();
             let header = Self { lines_above, skips_text, dialect, is_usable: is_usable(&fields) };
