@@ -1,7 +1,7 @@
 //! A disk that repeats failed reads, so that a passing fault does not look like damage.
 //!
 //! A device reports a lost sector and a lost connection with the same error. This disk passes that
-//! error on only if the read keeps failing while a *control file* is readable.
+//! error on only if the read keeps failing while a *control read* reaches the device.
 
 use std::fmt::Debug;
 use std::io;
@@ -11,13 +11,15 @@ use std::time::Duration;
 
 use super::{Disk, DiskFile, OpenMode, is_device_error};
 
-/// These files rarely change, so the kernel can drop them from its cache. There are two, because
-/// one may be the damaged file.
-const CONTROL_FILES: [&str; 2] = ["MANIFEST", "inventory/coverage.1"];
+/// A file system may keep a file up to this size in its metadata, which it caches whatever we ask.
+const INLINE_BYTES_MAX: u64 = 4096;
+
+/// The number of files that a control read tries in each directory. Some may be damaged.
+const CONTROL_FILES_MAX: usize = 3;
 
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// A read shows damage if this many retries in a row fail, each after a read of a control file.
+/// A read shows damage if this many retries in a row fail, each before a control read.
 const RETRIES_FOR_DAMAGE: u32 = 8;
 
 /// After this many retries, the read fails with an error that does not count as damage.
@@ -42,7 +44,7 @@ impl Retrying {
                 Err(error) if is_device_error(&error) => error,
                 done => return done,
             };
-            beside_control = if self.reads_control_file() { beside_control + 1 } else { 0 };
+            beside_control = if self.reaches_device() { beside_control + 1 } else { 0 };
             if beside_control > needed {
                 is_damaged.store(true, Ordering::Relaxed);
                 return Err(error);
@@ -59,11 +61,26 @@ impl Retrying {
         }
     }
 
-    fn reads_control_file(&self) -> bool {
-        CONTROL_FILES.iter().any(|path| {
-            let file = self.0.open(path, OpenMode::Read).inspect(|file| file.evict_cache());
-            file.and_then(|file| file.read_at(0, &mut [0])).is_ok()
+    /// Reads the start of a segment or a checkpoint, which is never a hole.
+    fn reaches_device(&self) -> bool {
+        let list = |dir: &str| self.0.list(dir).unwrap_or_default();
+        let switched = list("").into_iter().filter(|name| name.starts_with("switched-"));
+        let parents = switched.map(|name| name + "/").chain([String::new()]);
+        let mut dirs = parents.flat_map(|it| ["log", "checkpoint"].map(|dir| it.clone() + dir));
+        dirs.any(|dir| {
+            let names = list(&dir).into_iter();
+            let written = names.filter(|it| it.starts_with("segment-") || it.ends_with(".redb"));
+            written.take(CONTROL_FILES_MAX).any(|name| self.reads(&format!("{dir}/{name}")))
         })
+    }
+
+    fn reads(&self, path: &str) -> bool {
+        let Ok(file) = self.0.open(path, OpenMode::Read) else { return false };
+        file.evict_cache();
+        file.len().is_ok_and(|len| len > INLINE_BYTES_MAX)
+            && file.read_at(0, &mut [0]).is_ok()
+            // Other systems evict nothing. On macOS, a flush always reaches the device.
+            && (cfg!(target_os = "linux") || file.sync().is_ok())
     }
 }
 

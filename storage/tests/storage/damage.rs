@@ -341,6 +341,17 @@ fn reads_that_fail_for_a_while_are_no_damage() {
     }
 }
 
+/// btrfs keeps small files in its metadata, which stays in the cache while the device is gone.
+#[test]
+fn small_files_do_not_show_that_the_device_works() {
+    let disk = filled().0.fork(Keep::None);
+    for (path, _) in disk.files().iter().filter(|(_, bytes)| bytes.len() > 4096) {
+        disk.fail_reads(path, 0..u64::MAX);
+    }
+    let error = mend(&disk, true).unwrap_err();
+    assert!(error.damage().is_none(), "{error}");
+}
+
 #[test]
 fn scrub_withdraws_its_finding_once_the_checkpoint_is_intact_again() {
     let (disk, mut node) = filled();
