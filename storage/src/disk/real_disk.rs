@@ -37,7 +37,8 @@ impl RealDisk {
 
     /// Like [`new`](Self::new), but keeps to the first directory that it finds at `root`.
     ///
-    /// While another directory is in its place, as after a late mount, only open files are usable.
+    /// While another directory is in its place, as after a late mount, nothing can be opened or
+    /// flushed. A later start would not find those writes.
     pub fn pinned(root: impl Into<PathBuf>) -> Self {
         let disk = Self { pin: Some(Arc::default()), ..Self::new(root) };
         // The first operation reports an error.
@@ -67,8 +68,7 @@ impl RealDisk {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Err(io::Error::other(format!(
                 "{} is no longer the directory that this node has opened; if a volume was mounted \
-                 there, restart the node to use that data; otherwise move the directory back, or \
-                 run `quorate export` before the node stops",
+                 there, restart the node to use that data; otherwise move the directory back",
                 self.root.display()
             ))),
         }
@@ -165,7 +165,8 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(RealFile(Some(self.open_file(path, mode)?))))
+        let pinned = self.pin.is_some().then(|| self.clone());
+        Ok(Box::new(RealFile { file: Some(self.open_file(path, mode)?), pinned }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -252,11 +253,15 @@ const SLOW_CLOSE_BYTES: u64 = 256 << 20;
 
 /// A file that is open until it is dropped.
 #[derive(Debug)]
-struct RealFile(Option<File>);
+struct RealFile {
+    file: Option<File>,
+    /// The disk, if it is pinned.
+    pinned: Option<RealDisk>,
+}
 
 impl RealFile {
     const fn file(&self) -> &File {
-        self.0.as_ref().expect("only `drop` takes the file")
+        self.file.as_ref().expect("only `drop` takes the file")
     }
 
     /// Closing a removed file frees its blocks, which takes seconds for gigabytes.
@@ -269,7 +274,7 @@ impl Drop for RealFile {
     fn drop(&mut self) {
         // The last reader of a replaced checkpoint may be a task that also carries heartbeats.
         if self.is_slow_to_close() {
-            let file = self.0.take();
+            let file = self.file.take();
             // If no thread can be started, this thread closes the file.
             let _ = thread::Builder::new().name("quorate-close".into()).spawn(|| drop(file));
         }
@@ -286,7 +291,8 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file().sync_data()
+        self.file().sync_data()?;
+        self.pinned.as_ref().map_or(Ok(()), RealDisk::check_root)
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -355,13 +361,15 @@ mod tests {
         let [root, hidden] = ["root", "hidden"].map(|name| place.path().join(name));
         let disk = RealDisk::pinned(&root);
         disk.create_dir_all("").unwrap();
-        disk.open("own", OpenMode::Create).unwrap();
+        let open = disk.open("own", OpenMode::Create).unwrap();
+        open.sync().unwrap();
         fs::rename(&root, &hidden).unwrap();
         assert_eq!(disk.list("").unwrap_err().kind(), io::ErrorKind::Other, "it is not empty");
         fs::create_dir(&root).unwrap();
         fs::write(root.join("own"), "").unwrap();
         assert!(disk.open("own", OpenMode::Write).is_err() && disk.create_dir_all("new").is_err());
         assert!(disk.rename("own", "new").is_err() && disk.remove("own").is_err());
+        assert!(open.sync().is_err(), "a start would not find the write");
         fs::remove_dir_all(&root).unwrap();
         fs::rename(&hidden, &root).unwrap();
         disk.remove("own").unwrap();
@@ -370,7 +378,7 @@ mod tests {
     #[test]
     fn only_a_large_file_that_is_removed_is_slow_to_close() {
         let named = tempfile::NamedTempFile::new().unwrap();
-        let file = RealFile(Some(named.reopen().unwrap()));
+        let file = RealFile { file: Some(named.reopen().unwrap()), pinned: None };
         file.set_len(SLOW_CLOSE_BYTES + 1).unwrap();
         assert!(!file.is_slow_to_close());
         drop(named);
