@@ -27,6 +27,9 @@ const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
 /// How long a member may take to leave its group after a signal. A second signal ends it at once.
 const LEAVE_WITHIN: Duration = Duration::from_secs(5);
 
+/// The part of that time for which a member waits for a full pipe.
+const PRINT_WITHIN: Duration = Duration::from_secs(1);
+
 /// The result of a poll.
 enum Polled {
     Batch(Batch),
@@ -44,8 +47,7 @@ pub(super) async fn follow(
     filter.event_types.clone_from(&arguments.event_types);
     filter.label.clone_from(&arguments.label);
     let start = if *new { Start::Now } else { Start::After(after.unwrap_or_default()) };
-    let lines = Lines::new(calls.output, *long);
-    let mut follower = Follower { calls, lines, left: limit.unwrap_or(u64::MAX) };
+    let mut follower = Follower { calls, is_long: *long, left: limit.unwrap_or(u64::MAX) };
     if let Some(group) = &arguments.group {
         let options = GroupOptions::default().filter(filter).start(start).lease(arguments.lease);
         let mut signal =
@@ -66,8 +68,9 @@ pub(super) async fn follow(
         let is_at_first_event = after.is_none() && subscription.position() == Place::default();
         match follower.poll(subscription.poll(follower.wait())).await? {
             Polled::Batch(batch) => {
-                follower.print(&batch)?;
-                if !batch.more && !calls.is_remote() {
+                let has_more = batch.more;
+                follower.print(batch).await?;
+                if !has_more && !calls.is_remote() {
                     break;
                 }
             }
@@ -90,7 +93,7 @@ pub(super) async fn follow(
 
 struct Follower<'a> {
     calls: &'a Calls<'a>,
-    lines: Lines,
+    is_long: bool,
     /// The number of events that may still be printed.
     left: u64,
 }
@@ -106,12 +109,20 @@ impl Follower<'_> {
             let wait = if consumer.is_settled() { self.wait() } else { WAIT };
             let polled = tokio::select! {
                 biased;
-                _ = signal.changed() => break,
+                _ = signal.wait_for(Option::is_some) => break,
                 polled = self.poll(consumer.poll(wait)) => polled?,
             };
             match polled {
                 Polled::Batch(batch) if !batch.events.is_empty() => {
-                    let printed = self.print(&batch)?;
+                    let printed = tokio::select! {
+                        biased;
+                        printed = self.print(batch) => printed?,
+                        // A reader that takes the events gets them committed.
+                        _ = async {
+                            let _ = signal.wait_for(Option::is_some).await;
+                            tokio::time::sleep(PRINT_WITHIN).await;
+                        } => break,
+                    };
                     let advice = "the group may get the last events again";
                     self.calls.write(consumer.commit(printed), advice).await?;
                 }
@@ -150,17 +161,19 @@ impl Follower<'_> {
     }
 
     /// Prints a batch within the limit. Returns the position after the printed events.
-    fn print(&mut self, batch: &Batch) -> Result<Place, Failure> {
-        let mut printed = batch.next;
-        for (stream, event) in &batch.events {
-            self.lines.feed_event(stream, event)?;
-            self.left -= 1;
-            if self.left == 0 {
-                printed = event.place();
-                break;
-            }
-        }
-        self.lines.flush()?;
+    ///
+    /// Another thread writes, so that a full pipe does not keep a member from leaving its group.
+    async fn print(&mut self, mut batch: Batch) -> Result<Place, Failure> {
+        batch.events.truncate(self.left.try_into().unwrap_or(usize::MAX));
+        self.left -= batch.events.len() as u64;
+        let last = batch.events.last().filter(|_| self.left == 0);
+        let printed = last.map_or(batch.next, |(_, event)| event.place());
+        let mut lines = Lines::new(self.calls.output, self.is_long);
+        let write = move || {
+            batch.events.iter().try_for_each(|(stream, event)| lines.feed_event(stream, event))?;
+            lines.flush()
+        };
+        tokio::task::spawn_blocking(write).await.map_err(Failure::service)??;
         Ok(printed)
     }
 }

@@ -77,6 +77,21 @@ fn terminated_follower_leaves_its_group() {
 }
 
 #[test]
+fn terminated_follower_leaves_its_group_behind_a_full_pipe() {
+    let cluster = Cluster::new(1, "local").with_patient_client();
+    let _nodes = cluster.serve_all();
+    let event = "x".repeat(60_000);
+    cluster.ok(&arguments(&format!("append a {event} {event} {event} --within 60s")));
+    let (mut reader, pipe) = std::io::pipe().unwrap();
+    let follow = cluster.command(&arguments("follow --group g --lease 1h --within 60s"));
+    let follow = Process::spawn_into(pipe, follow);
+    std::io::Read::read_exact(&mut reader, &mut [0]).unwrap();
+    follow.signal(rustix::process::Signal::TERM);
+    follow.end();
+    assert_eq!(cluster.ok(&arguments("groups -o json --within 60s")).json()["members"], 0);
+}
+
+#[test]
 fn typed_events_are_consumed_by_a_group_before_they_are_archived() {
     let place = TestDir::new();
     let run = |words: &str| place.run(&arguments(words));
