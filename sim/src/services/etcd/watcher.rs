@@ -11,19 +11,20 @@ use crate::violation::{Checked, violation};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Watcher {
-    from: i64,
+    /// A page may end within a revision.
+    from: Place,
 }
 
 impl Default for Watcher {
     /// The first write takes revision 2.
     fn default() -> Self {
-        Self { from: 2 }
+        Self { from: Place::first(2) }
     }
 }
 
 impl Watcher {
     pub(crate) fn query(&self) -> Bytes {
-        let from = Place::first(self.from);
+        let from = self.from;
         envelope::encode_op(
             protocol::EVENTS,
             &Follow { keys: KeyRange::ALL, from, with_previous: true, is_live: true },
@@ -43,19 +44,26 @@ impl Watcher {
         coverage: &mut Coverage,
     ) -> Checked {
         match decode::<(i64, Events)>(answer)?.1 {
-            Events::Compacted(oldest) if self.from < oldest && oldest <= model.compacted => {
+            Events::Compacted(oldest)
+                if self.from < Place::first(oldest) && oldest <= model.compacted =>
+            {
                 coverage.count("compacted watches");
-                self.from = oldest;
+                self.from = Place::first(oldest);
             }
             Events::Compacted(oldest) => {
-                return violation(format!("a watch from {} is compacted at {oldest}", self.from));
+                return violation(format!("a watch from {:?} is compacted at {oldest}", self.from));
             }
             Events::Page { events, next } => {
                 coverage.count("pages of events");
                 let mut revisions: Vec<_> = events.iter().map(|it| it.pair.modified).collect();
                 revisions.dedup();
-                check_equal("the revisions", revisions, (self.from..next.revision).collect())?;
-                self.from = next.revision;
+                let end = next.revision + i64::from(next.number > 0);
+                // The rest of a revision may be empty.
+                let is_ended =
+                    self.from.number > 0 && revisions.first() != Some(&self.from.revision);
+                let first = self.from.revision + i64::from(is_ended);
+                check_equal("the revisions", revisions, (first..end).collect())?;
+                self.from = next;
             }
         }
         Ok(())
