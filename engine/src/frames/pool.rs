@@ -334,10 +334,9 @@ impl Pool {
 
     /// Offers the repeats again, once no batch is left that could answer them.
     fn return_repeats(&mut self) {
-        while self.placed.is_empty()
-            && let Some(pending) = self.repeats.pop_back()
-        {
-            self.idle.push_front(pending);
+        if self.placed.is_empty() && !self.repeats.is_empty() {
+            self.idle.append(&mut self.repeats);
+            self.waiters.sort_by_arrival(self.idle.make_contiguous());
         }
     }
 
@@ -388,10 +387,10 @@ impl Pool {
 
     /// Requeues the frames of a batch that the engine refused.
     pub(crate) fn put_back(&mut self, frames: Vec<Pending>) {
-        self.return_repeats();
         for pending in frames.into_iter().rev() {
             self.idle.push_front(pending);
         }
+        self.return_repeats();
     }
 
     /// Returns the number of batches that the engine drives for this node.
@@ -709,6 +708,43 @@ mod tests {
             }
             let offered = pool.take_batch(Lane::Batches, |_, _| false).len();
             assert_eq!((completed.len(), offered), if is_decided { (1, 0) } else { (0, 1) });
+        }
+    }
+
+    /// Calls propose the undecided frames of one session, while batches are lost or put back.
+    #[test]
+    fn retries_never_reorder_the_frames_of_a_session() {
+        const LAST: u32 = 4;
+        for seed in 0..2000 {
+            let (mut random, mut pool) = (fastrand::Rng::with_seed(seed), Pool::default());
+            let (mut in_log, mut now) = (VecDeque::new(), Now::ZERO);
+            for step in 1..=30 {
+                match random.u8(..5) {
+                    0 => {
+                        let frames = (1..=random.u32(1..=LAST)).map(frame).collect();
+                        pool.add_many(frames, ResponderId(step), now + LATER * random.u32(1..4));
+                    }
+                    1 => {
+                        now += LATER;
+                        pool.expire(now, &mut Vec::new());
+                    }
+                    2 => in_log.pop_back().into_iter().for_each(|it| pool.release(it)),
+                    action => {
+                        let mut batch = pool.take_batch(Lane::Batches, |_, _| false);
+                        pool.skip_repeats(&mut batch);
+                        if action == 3 || batch.is_empty() {
+                            pool.put_back(batch);
+                        } else {
+                            in_log.push_back(placed(step.into(), 1));
+                            pool.place(placed(step.into(), 1), LogTime::ZERO, batch);
+                        }
+                    }
+                }
+                let mut slots = BTreeMap::new();
+                for Waiter { call, slot, .. } in pool.idle.iter().map(|it| it.waiter) {
+                    assert!(slots.insert(call, slot) < Some(slot), "seed {seed}, step {step}");
+                }
+            }
         }
     }
 

@@ -32,6 +32,8 @@ pub(crate) fn local_calls<'a>(frames: impl IntoIterator<Item = &'a Pending>) -> 
 pub(crate) struct Waiter {
     pub(super) call: CallId,
     pub(super) slot: u32,
+    /// Numbers the frames in the order in which they entered the pool. It wraps around.
+    pub(super) arrival: u32,
     /// Whether the frame was forwarded or its batch was released.
     pub(super) is_released: bool,
 }

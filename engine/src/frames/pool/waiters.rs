@@ -3,6 +3,7 @@
 //! A frame is *released* once another node may get it decided: it was forwarded, it is a copy, or
 //! the engine gave up its batch. It may then arrive in any batch, so it is recognized by its id.
 
+use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
@@ -50,6 +51,7 @@ fn room_for_one() -> Vec<Released> {
 pub(super) struct Waiters {
     pub(super) calls: Calls,
     pub(super) loads: Loads,
+    arrivals: u32,
     /// Undelivered frames that are released, with all their waiters. Uses a randomly seeded hash,
     /// because clients choose the ids.
     released: HashMap<FrameId, Vec<Released>, foldhash::fast::RandomState>,
@@ -66,7 +68,14 @@ impl Waiters {
         slot: u32,
     ) -> Pending {
         self.loads.add(&hashed.frame, from);
-        Pending { hashed, waiter: Waiter { call, slot, is_released: false }, from }
+        self.arrivals = self.arrivals.wrapping_add(1);
+        let waiter = Waiter { call, slot, arrival: self.arrivals, is_released: false };
+        Pending { hashed, waiter, from }
+    }
+
+    /// Restores the order in which frames have entered the pool.
+    pub(super) fn sort_by_arrival(&self, frames: &mut [Pending]) {
+        frames.sort_by_key(|it| Reverse(self.arrivals.wrapping_sub(it.waiter.arrival)));
     }
 
     /// Subtracts a frame that leaves the pool from its sender's load.
@@ -130,7 +139,7 @@ impl Waiters {
     /// Releases a frame as part of forward `number`. Returns `false` if the frame has been answered
     /// and is sent only as part of its run.
     pub(super) fn forward(&mut self, pending: &mut Pending, number: u64) -> bool {
-        let (id, Waiter { call, slot, is_released }) = (pending.frame().id, pending.waiter);
+        let (id, Waiter { call, slot, is_released, .. }) = (pending.frame().id, pending.waiter);
         if is_released && !self.released.contains_key(&id) {
             return false;
         }
