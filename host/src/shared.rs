@@ -249,7 +249,10 @@ impl StatusCache {
         match self.waiting.iter().map(|group| &self.groups[*group]).find(is_active) {
             None => Health::Ready,
             Some(group) => {
-                let not_yet = "the log is being replayed, or there is no proposer yet";
+                let not_yet = match group.role {
+                    Role::Learner => "this node does not vote, and has not caught up yet",
+                    _ => "the log is being replayed, or there is no proposer yet",
+                };
                 Health::Waiting { reason: group.reason.as_deref().unwrap_or(not_yet).into() }
             }
         }

@@ -21,10 +21,15 @@ const ANSWER: &[u8] = b"intact!";
 /// How long an answer stays valid, counted in queries that this node sends.
 const ANSWER_LIFETIME: u8 = 3;
 
+/// For how many queries a node expects answers, before it advises the operator without them.
+const EARLY_QUERIES: u8 = 5;
+
 /// Both sides of the exchange, without clock and network.
 #[derive(Debug, Default)]
 pub(crate) struct CheckpointQuery {
     nonce: Option<[u8; 16]>,
+    /// The number of queries with that nonce.
+    queries: u8,
     /// The groups that the nonce asks about.
     damaged: BTreeSet<Group>,
     /// The peers that have answered, each with the rest of that answer's lifetime, and the groups
@@ -69,12 +74,17 @@ impl CheckpointQuery {
         }
         self.confirmed.values_mut().for_each(|(lifetime, _)| *lifetime -= 1);
         self.confirmed.retain(|_, (lifetime, _)| *lifetime > 0);
+        self.queries = self.queries.saturating_add(1);
         self.nonce = self.nonce.or_else(|| Some(SessionId::random().ok()?.bytes()));
         Some(encode(QUERY, damaged, &self.nonce?))
     }
 
     pub(super) fn stop_asking(&mut self) {
-        (self.nonce, self.confirmed) = Default::default();
+        (self.nonce, self.queries, self.confirmed) = Default::default();
+    }
+
+    pub(super) const fn is_early(&self) -> bool {
+        self.queries <= EARLY_QUERIES
     }
 
     pub(super) fn is_confirmed_by(&self, peer: NodeId, group: Group) -> bool {

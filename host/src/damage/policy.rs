@@ -48,6 +48,8 @@ pub(super) struct Facts {
     pub(super) has_database: bool,
     /// Whether a running node has yet to read all its files since the finding.
     pub(super) awaits_scrub: bool,
+    /// Whether a running node has asked its peers so recently that they may still answer.
+    pub(super) awaits_peers: bool,
     /// Whether a running node is still mending its log.
     pub(super) is_log_damaged: bool,
     /// Whether a running node could not store a new checkpoint beside the damaged one.
@@ -62,7 +64,7 @@ pub(super) enum Action {
     ReplaceCheckpoint,
     /// Keep serving, and let the operator choose the time of the interruption.
     AdviseRestart,
-    /// Keep serving. A start needs the log, which may be damaged too.
+    /// Keep serving until this node and its peers have read their files.
     AwaitScrub,
     /// Keep serving until there is room.
     AwaitRoom,
@@ -79,16 +81,18 @@ pub(super) enum Action {
 }
 
 pub(super) fn decide(finding: Finding, facts: Facts) -> Action {
-    let Facts { is_running, has_database, awaits_scrub, is_log_damaged, lacks_room, peers } = facts;
+    let Facts { is_running, has_database, is_log_damaged, lacks_room, peers, .. } = facts;
     let has_own_source = match finding {
         Finding::Checkpoint(log) => has_database || log == LogStart::FirstEntry,
         Finding::Access => true,
         Finding::Votes => false,
     };
     if is_running {
+        let needs_answers = matches!(peers, Peers::Unconfirmed | Peers::HaveState)
+            && (is_log_damaged || !has_own_source);
         return match peers {
             Peers::NoSource if !has_own_source => Action::AdviseExport,
-            _ if awaits_scrub => Action::AwaitScrub,
+            _ if facts.awaits_scrub || facts.awaits_peers && needs_answers => Action::AwaitScrub,
             Peers::HaveQuorum if is_log_damaged => Action::AdviseReplacement,
             _ if is_log_damaged => Action::AdviseExport,
             Peers::Unconfirmed if !has_own_source => Action::AdviseExport,
@@ -160,6 +164,7 @@ mod tests {
         let full = Facts { lacks_room: true, ..running };
         let mending = Facts { is_log_damaged: true, ..running };
         let unread = Facts { awaits_scrub: true, ..running };
+        let asking = Facts { awaits_peers: true, ..running };
         let database = |facts| Facts { has_database: true, ..facts };
         let columns = [Peers::NoSource, Peers::Unconfirmed, Peers::HaveState, Peers::HaveQuorum];
         let rejoin = [Refuse, AwaitQuorum, AwaitQuorum, JoinAgain];
@@ -173,6 +178,8 @@ mod tests {
             (known, database(mending), [export, export, export, AdviseReplacement]),
             (whole, unread, [AwaitScrub; 4]),
             (known, unread, [export, AwaitScrub, AwaitScrub, AwaitScrub]),
+            (whole, asking, [replace; 4]),
+            (known, asking, [export, AwaitScrub, AwaitScrub, replace]),
             (Finding::Access, running, [replace; 4]),
             (whole, stopped, [replace; 4]),
             (known, stopped, [Refuse, replace, replace, replace]),

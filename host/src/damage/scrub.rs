@@ -254,6 +254,7 @@ impl Scrub {
                 is_running: true,
                 has_database,
                 awaits_scrub,
+                awaits_peers: self.shared.checkpoint_query().is_early(),
                 is_log_damaged,
                 lacks_room,
                 peers,

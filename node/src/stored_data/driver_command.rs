@@ -197,6 +197,13 @@ fn as_text(
     lines.push(format!("backup       {}", backup.display()));
     for group in groups {
         if let Some(missing) = &group.missing {
+            // With other members, the driver's text advises how to avoid the loss, which is too
+            // late.
+            let missing = if group.left_behind.is_empty() {
+                missing
+            } else {
+                "writes that only other nodes had"
+            };
             lines.push(format!("may be lost  {}: {missing}", group.group));
         }
     }
