@@ -1,6 +1,7 @@
 //! Simulates large writes on slow links. Checks the bytes that are sent and logged for each
 //! proposed byte, and the wait of a small writer beside them.
 
+mod lagging;
 mod sites;
 mod uplink;
 
@@ -162,6 +163,9 @@ pub fn run_links(
         let measured = measured?;
         trace(&format!("{measured:.2?}"));
         measured.check(plan, sites.len() - 1)?;
+        if (driver, plan.case) == (Driver::Quorum, Case::Returning) {
+            trace(&format!("under steady writes: {:.2?}", lagging::catch_up(seed).await?));
+        }
         Ok(Coverage::default().with([("runs with faults", plan.has_faults().into())]))
     })
 }

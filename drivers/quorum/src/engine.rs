@@ -18,6 +18,7 @@ mod claims;
 mod consensus;
 mod decision;
 mod evidence;
+mod far_behind;
 mod gate;
 mod history_check;
 pub(crate) mod inheriting;
@@ -362,7 +363,12 @@ impl QuorumEngine {
             }
             PeerMessage::Status { height, asks } => {
                 self.catch_up.on_status(from, height, asks, view, out);
+                if height >= view.mark.height {
+                    self.view.far_behind.remove(from);
+                }
             }
+            PeerMessage::FarBehind(true) => self.view.far_behind.insert(from, self.view.now),
+            PeerMessage::FarBehind(false) => self.view.far_behind.remove(from),
             PeerMessage::Ask { from: first } => self.on_ask(from, first, out),
             PeerMessage::Heights(heights) => self.on_heights(from, heights, out),
             PeerMessage::Delivery { first, step } => {
@@ -454,6 +460,7 @@ impl QuorumEngine {
         if height < self.view.next() {
             return self.catch_up.notify_if_lagging(from, height, &self.view, out);
         }
+        self.view.far_behind.remove(from);
         self.catch_up.on_peer_deciding(from, height, &self.view, out);
         self.run_consensus(out, |consensus| consensus.on_message(from, message, block));
     }
@@ -482,7 +489,8 @@ impl QuorumEngine {
             self.gate.write(decision.record(), out);
             self.advance(decision, out);
         }
-        self.catch_up.finish_response(response, &self.view, out);
+        let has_next = self.consensus.has_buffered_batch(self.view.next());
+        self.catch_up.finish_response(response, has_next, &self.view, out);
     }
 
     /// Drops what the parts know about a peer that was evicted from the peer table.

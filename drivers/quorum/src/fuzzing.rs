@@ -21,6 +21,7 @@ pub fn said(chain: &ChainId, message: &Message) -> Option<Message> {
         PeerMessage::Status { height, asks } => message::status(chain, height, asks),
         PeerMessage::Flushing { height, value } => message::flushing(chain, height, &value),
         PeerMessage::Flushed { time } => message::flushed(chain, time),
+        PeerMessage::FarBehind(is_far_behind) => message::far_behind(chain, is_far_behind),
         PeerMessage::Wake { height } => message::wake(chain, height),
         PeerMessage::Ask { from } => message::ask(chain, from),
         PeerMessage::Heights(heights) => {

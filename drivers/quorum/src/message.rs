@@ -43,6 +43,7 @@ const PROBE: u8 = 14;
 const DELIVERY: u8 = 15;
 const FLUSHING: u8 = 16;
 const FLUSHED: u8 = 17;
+const FAR_BEHIND: u8 = 18;
 
 /// The height that a node asks for to get a snapshot. Every log begins after it.
 pub(crate) const SNAPSHOT: u64 = 0;
@@ -89,6 +90,8 @@ pub(crate) enum PeerMessage {
     Flushing { height: u64, value: ValueId },
     /// How long the sender's last flush has taken.
     Flushed { time: Duration },
+    /// Whether the sender lacks so many heights that it has no use for the current proposals.
+    FarBehind(bool),
     /// A change proposal, with approvals by validators of `epoch`.
     Approvals { epoch: u64, change_proposal: Bytes, approvals: Vec<(u64, Signature)> },
 }
@@ -283,6 +286,12 @@ pub(crate) fn flushed(chain: &ChainId, time: Duration) -> Message {
     plain(to)
 }
 
+pub(crate) fn far_behind(chain: &ChainId, is_far_behind: bool) -> Message {
+    let mut to = begin(chain, FAR_BEHIND);
+    to.bool(is_far_behind);
+    plain(to)
+}
+
 pub(crate) fn delivery(chain: &ChainId, first: u64, step: Delivery) -> Message {
     let mut to = begin(chain, DELIVERY);
     to.u64(first).u8(step as u8);
@@ -343,6 +352,7 @@ impl PeerMessage {
             STATUS => Self::Status { height: from.u64()?, asks: from.bool()? },
             FLUSHING => Self::Flushing { height: from.u64()?, value: from.array()? },
             FLUSHED => Self::Flushed { time: Duration::from_millis(from.u32()?.into()) },
+            FAR_BEHIND => Self::FarBehind(from.bool()?),
             WAKE => Self::Wake { height: from.u64()? },
             ASK => Self::Ask { from: from.u64()? },
             HEIGHTS => {

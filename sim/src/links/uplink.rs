@@ -2,7 +2,9 @@
 //!
 //! The peers of a node share its rate evenly. The hub below adds the delay and the loss.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -33,9 +35,42 @@ pub(super) struct State {
     pub(super) limits: BTreeMap<(NodeId, Channel), usize>,
     /// A peer without a connection, whose messages never reach the wire.
     pub(super) unreachable: Option<NodeId>,
+    /// The slow link of a peer, which all its senders share.
+    pub(super) downlink: Option<Arc<Downlink>>,
     pub(super) sent_bytes: usize,
     /// Each message with the number of its unsent bytes.
     queues: BTreeMap<(NodeId, Channel), VecDeque<(Bytes, usize)>>,
+}
+
+/// The link into one node. Its busy senders share the rate evenly.
+#[derive(Debug)]
+pub(super) struct Downlink {
+    node: NodeId,
+    rate: usize,
+    busy: Mutex<BTreeSet<NodeId>>,
+    bytes: AtomicUsize,
+}
+
+impl Downlink {
+    pub(super) fn new(node: NodeId, rate: usize) -> Self {
+        Self { node, rate, busy: Mutex::default(), bytes: AtomicUsize::new(0) }
+    }
+
+    /// Returns how many bytes the link has carried.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
+    /// Returns the bytes that a sender may send in this tick.
+    fn share(&self, sender: NodeId, is_busy: bool) -> usize {
+        let mut busy = self.busy.lock().expect("a panic ends the run");
+        if is_busy {
+            busy.insert(sender)
+        } else {
+            busy.remove(&sender)
+        };
+        self.rate / TICKS_PER_SECOND / busy.len().max(1)
+    }
 }
 
 impl Uplink {
@@ -56,7 +91,11 @@ impl Uplink {
     }
 
     fn tick(&self) {
-        let State { rate, limits, sent_bytes, queues, .. } = &mut *self.state();
+        let State { rate, limits, downlink, sent_bytes, queues, .. } = &mut *self.state();
+        let mut downlink_left = downlink.as_ref().map_or(0, |link| {
+            let is_busy = queues.iter().any(|(key, it)| key.0 == link.node && !it.is_empty());
+            link.share(self.inner.local_id(), is_busy)
+        });
         let mut left = *rate / TICKS_PER_SECOND;
         for channel in PRIORITIES {
             let mut busy = Vec::from_iter(
@@ -65,10 +104,16 @@ impl Uplink {
             while let Some((key, queue)) = busy.pop() {
                 let limit = limits.get(key).unwrap_or(rate) / TICKS_PER_SECOND;
                 let mut share = limit.min(left / (busy.len() + 1));
+                let downlink = downlink.as_ref().filter(|link| link.node == key.0);
+                share = downlink.map_or(share, |_| share.min(downlink_left));
                 while let Some((_, unsent)) = queue.front_mut().filter(|_| share > 0) {
                     let bytes = share.min(*unsent);
                     (*unsent, share, left) = (*unsent - bytes, share - bytes, left - bytes);
                     *sent_bytes += bytes;
+                    if let Some(link) = downlink {
+                        downlink_left -= bytes;
+                        link.bytes.fetch_add(bytes, Relaxed);
+                    }
                     if let Some((message, _)) = queue.pop_front_if(|(_, unsent)| *unsent == 0) {
                         // This fails only after the close.
                         let _ = self.inner.send(key.0, channel, message);

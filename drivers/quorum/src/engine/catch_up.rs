@@ -210,8 +210,15 @@ impl CatchUp {
     }
 
     /// Sends or schedules the next request, after the engine has accepted the valid heights.
-    pub(super) fn finish_response(&mut self, response: Response, view: &View, out: &mut Output) {
-        self.requests.finish_response(response, &mut self.peers, view, out);
+    /// `has_next` says whether a batch for the next height has already arrived.
+    pub(super) fn finish_response(
+        &mut self,
+        response: Response,
+        has_next: bool,
+        view: &View,
+        out: &mut Output,
+    ) {
+        self.requests.finish_response(response, has_next, &mut self.peers, view, out);
     }
 
     /// Returns the peers that may send a snapshot now.

@@ -8,6 +8,7 @@ use quorate_replicator::NodeId;
 use quorate_storage::{Body, Index};
 
 use super::decision::Decision;
+use super::far_behind::FarBehind;
 use crate::mark::Mark;
 use crate::tendermint::proposer_position;
 
@@ -32,6 +33,7 @@ pub(crate) struct View {
     pub(super) is_state_lost: bool,
     /// The peers whose links have no room for further batches.
     pub(super) congested: Vec<NodeId>,
+    pub(super) far_behind: FarBehind,
 }
 
 impl View {
@@ -55,6 +57,7 @@ impl View {
             decided_at: Now::ZERO,
             is_state_lost: false,
             congested: Vec::new(),
+            far_behind: FarBehind::default(),
         }
     }
 

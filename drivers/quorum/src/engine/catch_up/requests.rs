@@ -49,6 +49,8 @@ pub(super) struct Requests {
     latency: Duration,
     /// The peer asked last, for round-robin selection.
     last_asked: Option<NodeId>,
+    /// Whether this node has last reported that it is [far behind](crate::engine::far_behind).
+    is_far_behind: bool,
 }
 
 /// The request whose response this node waits for.
@@ -180,6 +182,7 @@ impl Requests {
     pub(super) fn finish_response(
         &mut self,
         response: Response,
+        has_next: bool,
         peers: &mut Peers,
         view: &View,
         out: &mut Output,
@@ -189,7 +192,10 @@ impl Requests {
         if has_advanced {
             self.latency = latency;
         }
-        let has_more = peers.get(from).is_some_and(|peer| peer.is_ahead(view));
+        let has_more = !has_next && peers.get(from).is_some_and(|peer| peer.is_ahead(view));
+        if has_advanced {
+            self.report(is_full && has_more, view, out);
+        }
         if !has_advanced || !has_more || is_apply_backlogged(view) {
             self.schedule(peers, view, out);
         } else if latency < FAST_RESPONSE_MAX && is_full {
@@ -198,6 +204,12 @@ impl Requests {
             self.ask(from, peers, view, out);
         } else {
             self.ask_next_peer(peers, view, out);
+        }
+    }
+
+    fn report(&mut self, is_far_behind: bool, view: &View, out: &mut Output) {
+        if std::mem::replace(&mut self.is_far_behind, is_far_behind) || is_far_behind {
+            send::urgent(view.others(), message::far_behind(&view.chain, is_far_behind), out);
         }
     }
 

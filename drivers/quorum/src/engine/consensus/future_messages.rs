@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 
 use quorate_replicator::NodeId;
+use quorate_replicator::limits::BATCH_BYTES_MAX;
 
-use crate::message::Block;
+use crate::message::{Block, HEIGHTS_MAX, body_parts};
 use crate::tendermint::ConsensusMessage;
 
-/// Maximum buffered messages per sender: the votes of a few rounds.
-const MESSAGES_MAX: usize = 64;
+/// Maximum buffered messages per sender: a proposal and two votes for as many heights as a response
+/// holds.
+const MESSAGES_MAX: usize = 3 * HEIGHTS_MAX;
 
-/// Maximum batch bodies among those messages: one for each of a proposer's last two heights.
-const BODIES_MAX: usize = 2;
+/// Maximum size of the batches among those messages. They pile up while the last response to a
+/// lagging node shares the link with them.
+const BATCHES_BYTES_MAX: usize = 4 * BATCH_BYTES_MAX;
 
 /// A message with its sender and its batch.
 pub(crate) type Buffered = (NodeId, ConsensusMessage, Option<Block>);
@@ -27,14 +30,28 @@ pub(super) struct FutureMessages(BTreeMap<NodeId, Vec<(ConsensusMessage, Option<
 impl FutureMessages {
     pub(super) fn store(&mut self, from: NodeId, message: ConsensusMessage, block: Option<Block>) {
         let buffered = self.0.entry(from).or_default();
-        let mut bodies = buffered.iter().enumerate().filter(|(_, (_, block))| block.is_some());
-        let oldest = bodies.next().map(|(position, _)| position);
-        if block.is_some() && bodies.count() + 1 >= BODIES_MAX {
-            oldest.map(|position| buffered.remove(position));
-        } else if buffered.len() >= MESSAGES_MAX {
+        if buffered.len() >= MESSAGES_MAX {
             buffered.remove(0);
         }
+        let size =
+            |block: &Option<Block>| block.as_ref().map_or(0, |it| body_parts(&it.body).1.len());
+        let added = size(&block);
+        if added > 0 {
+            let mut bytes = added + buffered.iter().map(|(_, block)| size(block)).sum::<usize>();
+            buffered.retain(|(_, block)| {
+                let is_dropped = bytes > BATCHES_BYTES_MAX && block.is_some();
+                bytes -= if is_dropped { size(block) } else { 0 };
+                !is_dropped
+            });
+        }
         buffered.push((message, block));
+    }
+
+    pub(super) fn has_batch(&self, height: u64) -> bool {
+        self.0
+            .values()
+            .flatten()
+            .any(|(message, block)| message.height() == height && block.is_some())
     }
 
     pub(super) fn has(&self, height: u64) -> bool {

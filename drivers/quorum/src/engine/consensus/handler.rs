@@ -341,6 +341,9 @@ impl ConsensusHandler<'_> {
         // The batch would arrive long after its round. The peer fetches it if it is decided.
         to.retain(|peer| !is_large || !self.view.congested.contains(peer));
         to.retain(|peer| !is_large || !holders.contains(&peer.number()));
+        if block.is_some() && self.state.round() == 0 {
+            to.retain(|peer| !self.view.far_behind.contains(*peer, self.view.now));
+        }
         if to.is_empty() {
             return;
         }

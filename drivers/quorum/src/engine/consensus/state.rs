@@ -131,6 +131,11 @@ impl Consensus {
         self.future_messages.has(height)
     }
 
+    /// Returns whether one of these messages carries a batch.
+    pub(crate) fn has_buffered_batch(&self, height: u64) -> bool {
+        self.future_messages.has_batch(height)
+    }
+
     /// Removes and returns the buffered messages for `height`, and discards older ones.
     pub(crate) fn take_buffered(&mut self, height: u64) -> Vec<Buffered> {
         self.future_messages.take(height)
