@@ -19,9 +19,7 @@ use crate::revocations::Revocations;
 use crate::services::with_verifier;
 use crate::tasks::Tasks;
 use crate::transports::Transports;
-use crate::{
-    Config, ConfigError, Drivers, Namespaces, Node, NodeError, builtin, dropped_nodes, preflight,
-};
+use crate::{Config, ConfigError, Drivers, Node, NodeError, builtin, dropped_nodes, preflight};
 
 /// Builds a node with custom drivers, transports, shard services or a custom clock.
 #[derive(Debug)]
@@ -397,46 +395,6 @@ impl NodeBuilder {
             transport.close().await;
         }
         opened
-    }
-}
-
-impl Node<Namespaces> {
-    /// Opens a key-value node with the drivers of [`builtin`].
-    ///
-    /// Waits until the node has applied all previously accepted frames and is ready to serve.
-    /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the configuration is invalid, the driver or transport cannot start, or the node
-    /// does not become ready. Nothing is left running.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future cancels the startup. The data directory stays locked until the work
-    /// already in progress has finished.
-    pub async fn open(config: Config) -> Result<Self, NodeError> {
-        NodeBuilder::new(config).open().await
-    }
-}
-
-impl Node<()> {
-    /// Opens a node with a custom state machine and the drivers of [`builtin`].
-    ///
-    /// Waits until the node has applied all previously accepted frames and is ready to serve.
-    /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the configuration is invalid, the driver or transport cannot start, or the node
-    /// does not become ready. Nothing is left running.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future cancels the startup. The data directory stays locked until the work
-    /// already in progress has finished.
-    pub async fn open_with(config: Config, machine: impl StateMachine) -> Result<Self, NodeError> {
-        NodeBuilder::new(config).open_with(machine).await
     }
 }
 

@@ -1,39 +1,46 @@
 //! An embedded node.
 
+// Rustdoc lists the methods in the order of these modules. The blank lines keep rustfmt from
+// sorting them.
+mod open;
+
 mod frames;
 
-use std::collections::BTreeSet;
+mod services;
+
+mod sessions;
+
+mod status;
+
+mod running;
+
+mod servers;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[cfg(feature = "quic")]
-use quorate_client::{Authorizer, Service};
 use quorate_events::EventStore;
 use quorate_lock::Locks;
 use quorate_replicator::own_disk::Readers;
 use quorate_replicator::{
-    AdminError, BackupMetrics, Clock, CloseError, Consistency, Durability, ErrorKind, EventStream,
-    GroupId, GroupStatus, Metrics, ReadError, Replicator, ReplicatorExt as _, Session, Status,
-    Transport,
+    Clock, Consistency, GroupStatus, ReadError, Replicator, ReplicatorExt as _, Session, Transport,
 };
-use quorate_shard::access::{Access, Caller};
-use quorate_shard::moves::Moves;
-use quorate_shard::state::{Emits, Replicated, TypeStatus};
+use quorate_shard::access::Caller;
+use quorate_shard::state::TypeStatus;
 use quorate_shard::{Kv, Shards};
-use quorate_state::database::{self, Database, LocalQueries};
-use quorate_state::{Activator, EffectHandler, State, Types, run_effects_until};
-#[cfg(feature = "watch")]
-use quorate_watch::{Watch, WatchError, WatchOptions};
+use quorate_state::Activator;
+use quorate_state::database::{self, LocalQueries};
 
-use crate::close::LastCheckpoint;
+#[cfg(feature = "quic")]
+use crate::Measurement;
+use crate::NodeError;
 use crate::cold::Cooler;
 use crate::dropped_nodes::Directory;
 use crate::problem_kind::ProblemKind;
 use crate::problems::{Problems, Reports};
 use crate::revocations::Revocations;
 use crate::tasks::Tasks;
-use crate::{CloseReport, LeadershipWatch, Measurement, NodeError, close};
 
 /// A node embedded in this program. It replicates, stores and applies frames, and serves reads.
 ///
@@ -172,12 +179,6 @@ impl Node<()> {
             state: (),
         })
     }
-
-    /// Returns the database of the group of `namespace`, on a node that was opened with a
-    /// [`database::Machine`]. All handles of a node share one session.
-    pub fn database<D: Database>(&self, namespace: &crate::ShardKey) -> database::Handle<D> {
-        database::Handle::new(self.database.clone(), namespace)
-    }
 }
 
 impl Node<Namespaces> {
@@ -231,114 +232,6 @@ impl Node<Namespaces> {
             state,
         })
     }
-
-    /// Returns the key-value store. The handle and its clones share one session.
-    pub fn kv(&self) -> &Kv {
-        &self.state.kv
-    }
-
-    /// Starts a watch of a namespace's keys.
-    ///
-    /// # Errors
-    ///
-    /// See [`Watch::start`].
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: it has no effect.
-    #[cfg(feature = "watch")]
-    pub async fn watch(
-        &self,
-        shard: &crate::ShardKey,
-        options: WatchOptions,
-    ) -> Result<Watch, WatchError> {
-        Watch::start(self.kv(), shard, options).await
-    }
-
-    /// Returns the value of a [registered](crate::NodeBuilder::register) type in a namespace. The
-    /// handle shares the session of [`kv`](Self::kv).
-    pub fn state<T: Replicated>(&self, namespace: &crate::ShardKey) -> State<T> {
-        State::new(self.kv().clone(), namespace)
-    }
-
-    /// Runs `handler` for the [effects](crate::state::Emits) of `T`, until the node is closed.
-    ///
-    /// Call this in several processes. They elect one, which runs each effect at least once, in
-    /// order within its namespace, and repeats one that fails. At a failover, two may overlap.
-    ///
-    /// # Errors
-    ///
-    /// The nodes lack the type, or the lock service.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: the running effects are dropped, and run again later.
-    pub async fn run_effects<T: Emits>(
-        &self,
-        handler: impl EffectHandler<T::Effect>,
-    ) -> Result<(), crate::Error> {
-        self.run_effects_until::<T>(handler, std::future::pending()).await
-    }
-
-    /// Like [`run_effects`](Self::run_effects), until `stop` completes. The running calls then get
-    /// five seconds to finish, so that the next runner does not repeat them.
-    ///
-    /// # Errors
-    ///
-    /// As `run_effects`.
-    ///
-    /// # Cancel safety
-    ///
-    /// As `run_effects`.
-    pub async fn run_effects_until<T: Emits>(
-        &self,
-        handler: impl EffectHandler<T::Effect>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<(), crate::Error> {
-        let report = self.problems.reports.of(ProblemKind::EffectFailing);
-        run_effects_until::<T>((self.kv().clone(), self.locks().clone()), handler, report, stop)
-            .await
-    }
-
-    /// Returns the versions of the cluster's replicated types.
-    pub fn types(&self) -> Types {
-        Types::new(self.kv().clone())
-    }
-
-    /// Returns the lock service, which uses its own session.
-    pub fn locks(&self) -> &Locks {
-        &self.state.locks
-    }
-
-    /// Returns the event store, which shares the session of [`kv`](Self::kv).
-    pub fn event_store(&self) -> &EventStore {
-        &self.state.event_store
-    }
-
-    /// Returns a mover of namespaces. It trusts this node, also under driver `quorum`.
-    pub fn moves(&self) -> Moves {
-        Moves::new(self.kv().clone()).trusting_node()
-    }
-
-    /// Returns a client for the access policy.
-    ///
-    /// The embedding program has every right, except under driver `quorum`.
-    pub fn access(&self) -> Access {
-        Access::new(self.kv().clone())
-    }
-
-    /// Returns the locally applied state of the namespaces.
-    pub fn shards(&self) -> &Shards {
-        &self.state.shards
-    }
-
-    /// Returns the node as `principal` may use it, for a server that authenticates its own clients.
-    ///
-    /// The node's other handles have every right.
-    #[cfg(feature = "quic")]
-    pub fn authorizer(&self, principal: &str) -> Authorizer {
-        self.any_authorizer(principal).expect("the node has shards")
-    }
 }
 
 impl<S: ?Sized> Node<S> {
@@ -358,307 +251,12 @@ impl<S: ?Sized> Node<S> {
         }
     }
 
-    /// Returns the client for the access policy and the types of a custom machine, if it has a
-    /// database or wraps the built-in store.
-    #[doc(hidden)]
-    pub fn guards(&self) -> Option<&Kv> {
-        self.guards.as_ref()
-    }
-
-    /// Like [`authorizer`](Node::authorizer), or `None` with a low-level state machine.
-    #[cfg(feature = "quic")]
-    #[doc(hidden)]
-    pub fn any_authorizer(&self, principal: &str) -> Option<Authorizer> {
-        let (replicator, shards) = (Arc::clone(&self.replicator), self.problems.shards.as_ref()?);
-        Some(Authorizer::new(replicator, shards, principal, self.access_staleness_max))
-    }
-
-    /// Starts serving clients on the address that peers connect to.
-    ///
-    /// The node refuses clients before this call, and again once it is closed or dropped.
-    ///
-    /// A node with a database or a low-level state machine refuses the requests of keys, locks and
-    /// events. The latter has no access rules: every client TLS certificate grants full access.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node does not use a network transport.
-    #[cfg(feature = "quic")]
-    pub fn serve_clients(&self) -> Result<(), NodeError> {
-        let replicator = Arc::clone(&self.replicator);
-        let service = match &self.problems.shards {
-            Some(shards) => {
-                Service::new(replicator, shards).access_staleness_max(self.access_staleness_max)
-            }
-            None => Service::for_custom_machine(replicator),
-        };
-        let network = self.network()?;
-        let service = service
-            .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries)))
-            .problems(Arc::clone(&self.problems) as _)
-            .addresses(&network)
-            .operators(self.operators.clone())
-            .life_cycle(self.life.cycle.clone());
-        network.serve_clients(Arc::new(service));
-        Ok(())
-    }
-
-    /// Returns the replicator, the driver-independent interface for proposing frames.
-    pub fn replicator(&self) -> &Arc<dyn Replicator> {
-        &self.replicator
-    }
-
-    /// Returns the transport that connects the node to its peers, if there is one.
-    pub fn transport(&self) -> Option<&Arc<dyn Transport>> {
-        self.transport.as_ref()
-    }
-
-    /// Creates a session. Each payload proposed through it is applied at most once.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the system's random source is unavailable.
-    pub fn session(&self) -> std::io::Result<Session> {
-        Session::new(Arc::clone(&self.replicator))
-    }
-
-    /// Waits until the node has applied all frames that were accepted before it was opened.
-    ///
-    /// [`open`](Node::open) already waits for this, unless `node.open_within` is zero. A node with
-    /// a full disk counts as ready: it serves reads, and refuses proposals with an explanation.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`ReadError::Timeout`] if the node is not ready in time. Any other error explains
-    /// why the node cannot serve.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: waiting has no side effects.
-    pub async fn ready(&self, within: Duration) -> Result<(), ReadError> {
-        #[cfg(feature = "quic")]
-        let deadline = self.clock.now().saturating_add(within);
-        wait_for_replay(&self.replicator, &*self.clock, within).await?;
-        #[cfg(feature = "quic")]
-        self.life.settle(deadline.saturating_sub(self.clock.now())).await;
-        Ok(())
-    }
-
-    /// Returns the stage of the node, which determines the requests that its ports may serve.
-    #[cfg(feature = "quic")]
-    #[doc(hidden)]
-    pub fn life_cycle(&self) -> &crate::LifeCycle {
-        &self.life.cycle
-    }
-
-    /// Waits until durable checkpoints cover everything that this node has applied so far.
-    ///
-    /// A restart then replays none of these frames, which `docs/upgrade.md` relies on. Call
-    /// [`ready`](Self::ready) first to include the writes that other nodes have acknowledged.
-    ///
-    /// Nodes make checkpoints by themselves, so do not call this periodically. Under driver
-    /// `quorum`, validators attest a snapshot only if their checkpoints have the same index. A
-    /// lagging validator may therefore have to wait for the next regular checkpoint.
-    ///
-    /// # Errors
-    ///
-    /// The durability is `memory`, the node has stopped, or a checkpoint is not durable in time.
-    ///
-    /// # Cancel safety
-    ///
-    /// A dropped future leaves it unknown which groups make a checkpoint.
-    pub async fn checkpoint(&self, within: Duration) -> Result<(), crate::Error> {
-        self.replicator.checkpoint(within).await.map_err(|error| match error {
-            // No retry can succeed.
-            AdminError::Refused { .. }
-                if self.replicator.status().durability == Durability::Memory =>
-            {
-                crate::Error::new(ErrorKind::Invalid, error)
-            }
-            error => error.into(),
-        })
-    }
-
-    /// Returns the current status of the node, with its [problems](Status::problems).
-    pub fn status(&self) -> Status {
-        let mut status = self.replicator.status();
-        status.has_operators = Some(!self.operators.is_empty());
-        status.problems = self.problems.find(&status);
-        #[cfg(feature = "quic")]
-        {
-            status.health = self.life.cycle.health(status.health);
-        }
-        if let Some(cause) = self.problems.reports.fault.get() {
-            status.health = crate::Health::Faulted { cause: cause.clone() };
-        }
-        status
-    }
-
-    /// Returns the latencies, queue lengths and counters of the node.
-    pub fn metrics(&self) -> Metrics {
-        let mut metrics = self.replicator.metrics();
-        metrics.backups = self.problems.reports.backups();
-        metrics
-    }
-
-    /// Adds the numbers of `service` to `/metrics` and the status page, in place of its earlier
-    /// ones. Each request for those calls `source`, which must not own the node.
-    pub fn measure(
-        &self,
-        service: &str,
-        source: impl Fn() -> Vec<Measurement> + Send + Sync + 'static,
-    ) {
-        self.problems.reports.measurements.set(service, Arc::new(source));
-    }
-
-    /// Returns the present numbers of all services that [`measure`](Self::measure), by name.
-    pub fn measurements(&self) -> Vec<Measurement> {
-        self.problems.reports.measurements.read()
-    }
-
-    /// Sets [`Metrics::backups`]. A schedule of backups calls this.
-    pub fn report_backups(&self, backups: Option<BackupMetrics>) {
-        self.problems.reports.set_backups(backups);
-    }
-
-    /// Records the outcome of a background task: why it failed, or `None` if it succeeded.
-    ///
-    /// The [status](Self::status) has the failure as a problem until the next report of this kind.
-    pub fn report_problem(&self, kind: ProblemKind, message: Option<String>) {
-        self.problems.reports.set(kind, message);
-    }
-
-    /// Returns the events of the node from now on.
-    ///
-    /// Call this before [`status`](Self::status), or a change between the two calls is missed.
-    pub fn events(&self) -> EventStream {
-        self.replicator.events()
-    }
-
-    /// Watches the leadership of `group`. Returns `None` if the node has no such group.
-    pub fn watch_leadership(&self, group: GroupId) -> Option<LeadershipWatch> {
-        LeadershipWatch::new(&self.replicator, group)
-    }
-
-    /// Reloads the configured TLS certificate files, or the cluster's secret. Only new connections
-    /// use the new certificates. The node also does this by itself, within seconds of a change.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node does not use a network transport, or the files do not contain a valid
-    /// identity for this node. The current identity then stays in use.
-    #[cfg(feature = "quic")]
-    pub fn reload_certificates(&self) -> Result<(), NodeError> {
-        let network = self.network()?;
-        #[cfg(feature = "raft")]
-        if let Some(renewer) = &self.renewer {
-            let checked = renewer.check(std::time::SystemTime::now());
-            return checked
-                .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem });
-        }
-        let report = |message| self.report_problem(ProblemKind::CertificateReloadFailed, message);
-        crate::network::reload(&network, report).map_err(|error| NodeError::Transport {
-            kind: network.kind().into(),
-            problem: error.to_string(),
-        })
-    }
-
-    /// Returns the network transport's connections, refusals, and TLS certificate expiry times.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node does not use a network transport.
-    #[cfg(feature = "quic")]
-    pub fn network_status(&self) -> Result<crate::NetworkStatus, NodeError> {
-        Ok(self.network()?.status())
-    }
-
-    /// Returns a receiver that follows the set of revoked TLS keys and clients.
-    ///
-    /// If your program runs its own server that accepts the cluster's certificates, check them with
-    /// `tls::CertificateInfo::is_revoked`. Borrow the set only briefly, because a borrow blocks the
-    /// node from updating it.
-    pub fn revocations(&self) -> tokio::sync::watch::Receiver<BTreeSet<String>> {
-        self.revocations.watch()
-    }
-
-    /// Returns the TLS identity of the node and each later one, if it has a network transport.
-    #[cfg(feature = "quic")]
-    #[doc(hidden)]
-    pub fn identities(&self) -> Option<tokio::sync::watch::Receiver<Arc<crate::tls::Identity>>> {
-        Some(self.network().ok()?.identities())
-    }
-
-    /// Former name of [`Self::network_status`].
-    #[deprecated(note = "renamed to `network_status`")]
-    #[cfg(feature = "quic")]
-    pub fn quic_status(&self) -> Result<crate::NetworkStatus, NodeError> {
-        self.network_status()
-    }
-
     #[cfg(feature = "quic")]
     fn network(&self) -> Result<Arc<crate::network::Network>, NodeError> {
         self.transport().and_then(crate::network::transport).ok_or_else(|| NodeError::Transport {
             kind: "quic".into(),
             problem: "not enabled on this node; set transport.kind = \"quic\", or \"tcp\"".into(),
         })
-    }
-
-    /// Shuts the node down and releases its data directory. It may be called again.
-    ///
-    /// The node first [closes its locks](Locks::close), and transfers the groups that it leads to
-    /// other voters. With types, it also makes a [checkpoint](Self::checkpoint). A member has two
-    /// seconds for all that. A single node with types or a database has a minute for its
-    /// checkpoint. The node then waits for a running call of the state machine, and for a second
-    /// for the checkpoints that are in progress or cheap.
-    ///
-    /// # Errors
-    ///
-    /// The node had stopped because of a fault, or the checkpoint of a single node has failed. It
-    /// is closed nevertheless.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the node closes without waiting for locks and transfers. Call
-    /// again to await the end.
-    pub async fn close(&self) -> Result<(), CloseError> {
-        self.close_with_report().await.map(drop)
-    }
-
-    /// Like [`close`](Self::close), and reports which nodes took over the leadership.
-    ///
-    /// # Errors
-    ///
-    /// See [`close`](Self::close).
-    ///
-    /// # Cancel safety
-    ///
-    /// See [`close`](Self::close).
-    pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
-        let Self { replicator, transport, locks, clock, cooler, activator, .. } = self;
-        activator.iter().for_each(Activator::stop);
-        let last_checkpoint = activator.as_ref().and_then(|_| {
-            let status = replicator.status();
-            match status.groups.iter().all(is_alone) {
-                _ if status.durability != Durability::Disk => None,
-                true => Some(LastCheckpoint::Required),
-                false => self.database.is_none().then_some(LastCheckpoint::IfQuick),
-            }
-        });
-        let report = close::close(
-            &**replicator,
-            transport.as_deref(),
-            locks.as_ref(),
-            &**clock,
-            last_checkpoint,
-        )
-        .await;
-        self.tasks.stop();
-        self.directory.released();
-        if let Some(cooler) = cooler {
-            cooler.stop();
-        }
-        report
     }
 }
 

@@ -29,27 +29,6 @@ const NODE_TIME_MAX: Duration = Duration::from_millis(50);
 type Batch<P> = Vec<(String, P)>;
 
 impl Kv {
-    /// Returns the organisations that follow `after` in byte order, each with the first page of
-    /// [`scan_org`](Self::scan_org). Only the last page can have a `next` token.
-    ///
-    /// This takes far fewer calls than a scan of each organisation. The result is empty once no
-    /// organisation is left. The read is linearizable.
-    ///
-    /// # Errors
-    ///
-    /// As [`scan_org`](Self::scan_org).
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe.
-    pub async fn scan_orgs(
-        &self,
-        after: Option<&str>,
-        within: Duration,
-    ) -> Result<Vec<(String, OrgPage)>, KvReadError> {
-        request(&**self.reads(), after, within).await
-    }
-
     /// Like [`scan_orgs`](Self::scan_orgs), for the pages of [`namespaces`](Self::namespaces).
     pub(crate) async fn namespaces_of_orgs(
         &self,
@@ -82,7 +61,7 @@ pub async fn answer_query(
     }
 }
 
-async fn request<P: FirstPage>(
+pub(super) async fn request<P: FirstPage>(
     reads: &dyn Reads,
     after: Option<&str>,
     within: Duration,
@@ -137,7 +116,7 @@ async fn collect<P: FirstPage>(
 }
 
 /// A kind of page that a batch can hold.
-trait FirstPage: Serialize + DeserializeOwned + Send {
+pub(super) trait FirstPage: Serialize + DeserializeOwned + Send {
     /// The kind of its query.
     const KIND: u16;
 

@@ -1,0 +1,154 @@
+//! Runs an open node: readiness, clients, checkpoints, and the shutdown.
+
+#[cfg(feature = "quic")]
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(feature = "quic")]
+use quorate_client::Service;
+use quorate_replicator::{AdminError, CloseError, Durability, ErrorKind, ReadError};
+use quorate_state::Activator;
+
+use super::{Node, is_alone, wait_for_replay};
+#[cfg(feature = "quic")]
+use crate::NodeError;
+use crate::close::{self, CloseReport, LastCheckpoint};
+
+impl<S: ?Sized> Node<S> {
+    /// Waits until the node has applied all frames that were accepted before it was opened.
+    ///
+    /// [`open`](Node::open) already waits for this, unless `node.open_within` is zero. A node with
+    /// a full disk counts as ready: it serves reads, and refuses proposals with an explanation.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ReadError::Timeout`] if the node is not ready in time. Any other error explains
+    /// why the node cannot serve.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: waiting has no side effects.
+    pub async fn ready(&self, within: Duration) -> Result<(), ReadError> {
+        #[cfg(feature = "quic")]
+        let deadline = self.clock.now().saturating_add(within);
+        wait_for_replay(&self.replicator, &*self.clock, within).await?;
+        #[cfg(feature = "quic")]
+        self.life.settle(deadline.saturating_sub(self.clock.now())).await;
+        Ok(())
+    }
+
+    /// Starts serving clients on the address that peers connect to.
+    ///
+    /// The node refuses clients before this call, and again once it is closed or dropped.
+    ///
+    /// A node with a database or a low-level state machine refuses the requests of keys, locks and
+    /// events. The latter has no access rules: every client TLS certificate grants full access.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node does not use a network transport.
+    #[cfg(feature = "quic")]
+    pub fn serve_clients(&self) -> Result<(), NodeError> {
+        let replicator = Arc::clone(&self.replicator);
+        let service = match &self.problems.shards {
+            Some(shards) => {
+                Service::new(replicator, shards).access_staleness_max(self.access_staleness_max)
+            }
+            None => Service::for_custom_machine(replicator),
+        };
+        let network = self.network()?;
+        let service = service
+            .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries)))
+            .problems(Arc::clone(&self.problems) as _)
+            .addresses(&network)
+            .operators(self.operators.clone())
+            .life_cycle(self.life.cycle.clone());
+        network.serve_clients(Arc::new(service));
+        Ok(())
+    }
+
+    /// Waits until durable checkpoints cover everything that this node has applied so far.
+    ///
+    /// A restart then replays none of these frames, which `docs/upgrade.md` relies on. Call
+    /// [`ready`](Self::ready) first to include the writes that other nodes have acknowledged.
+    ///
+    /// Nodes make checkpoints by themselves, so do not call this periodically. Under driver
+    /// `quorum`, validators attest a snapshot only if their checkpoints have the same index. A
+    /// lagging validator may therefore have to wait for the next regular checkpoint.
+    ///
+    /// # Errors
+    ///
+    /// The durability is `memory`, the node has stopped, or a checkpoint is not durable in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown which groups make a checkpoint.
+    pub async fn checkpoint(&self, within: Duration) -> Result<(), crate::Error> {
+        self.replicator.checkpoint(within).await.map_err(|error| match error {
+            // No retry can succeed.
+            AdminError::Refused { .. }
+                if self.replicator.status().durability == Durability::Memory =>
+            {
+                crate::Error::new(ErrorKind::Invalid, error)
+            }
+            error => error.into(),
+        })
+    }
+
+    /// Shuts the node down and releases its data directory. It may be called again.
+    ///
+    /// The node first [closes its locks](Locks::close), and transfers the groups that it leads to
+    /// other voters. With types, it also makes a [checkpoint](Self::checkpoint). A member has two
+    /// seconds for all that. A single node with types or a database has a minute for its
+    /// checkpoint. The node then waits for a running call of the state machine, and for a second
+    /// for the checkpoints that are in progress or cheap.
+    ///
+    /// # Errors
+    ///
+    /// The node had stopped because of a fault, or the checkpoint of a single node has failed. It
+    /// is closed nevertheless.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the node closes without waiting for locks and transfers. Call
+    /// again to await the end.
+    pub async fn close(&self) -> Result<(), CloseError> {
+        self.close_with_report().await.map(drop)
+    }
+
+    /// Like [`close`](Self::close), and reports which nodes took over the leadership.
+    ///
+    /// # Errors
+    ///
+    /// See [`close`](Self::close).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`close`](Self::close).
+    pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
+        let Self { replicator, transport, locks, clock, cooler, activator, .. } = self;
+        activator.iter().for_each(Activator::stop);
+        let last_checkpoint = activator.as_ref().and_then(|_| {
+            let status = replicator.status();
+            match status.groups.iter().all(is_alone) {
+                _ if status.durability != Durability::Disk => None,
+                true => Some(LastCheckpoint::Required),
+                false => self.database.is_none().then_some(LastCheckpoint::IfQuick),
+            }
+        });
+        let report = close::close(
+            &**replicator,
+            transport.as_deref(),
+            locks.as_ref(),
+            &**clock,
+            last_checkpoint,
+        )
+        .await;
+        self.tasks.stop();
+        self.directory.released();
+        if let Some(cooler) = cooler {
+            cooler.stop();
+        }
+        report
+    }
+}

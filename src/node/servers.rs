@@ -1,0 +1,134 @@
+//! What the servers and background tasks around a node need from it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+#[cfg(feature = "quic")]
+use quorate_client::Authorizer;
+use quorate_replicator::{BackupMetrics, Transport};
+use quorate_shard::{Kv, Shards};
+
+use super::{Namespaces, Node};
+use crate::Measurement;
+#[cfg(feature = "quic")]
+use crate::NodeError;
+use crate::problem_kind::ProblemKind;
+
+impl<S: ?Sized> Node<S> {
+    /// Returns the transport that connects the node to its peers, if there is one.
+    pub fn transport(&self) -> Option<&Arc<dyn Transport>> {
+        self.transport.as_ref()
+    }
+
+    /// Returns the network transport's connections, refusals, and TLS certificate expiry times.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node does not use a network transport.
+    #[cfg(feature = "quic")]
+    pub fn network_status(&self) -> Result<crate::NetworkStatus, NodeError> {
+        Ok(self.network()?.status())
+    }
+
+    /// Reloads the configured TLS certificate files, or the cluster's secret. Only new connections
+    /// use the new certificates. The node also does this by itself, within seconds of a change.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node does not use a network transport, or the files do not contain a valid
+    /// identity for this node. The current identity then stays in use.
+    #[cfg(feature = "quic")]
+    pub fn reload_certificates(&self) -> Result<(), NodeError> {
+        let network = self.network()?;
+        #[cfg(feature = "raft")]
+        if let Some(renewer) = &self.renewer {
+            let checked = renewer.check(std::time::SystemTime::now());
+            return checked
+                .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem });
+        }
+        let report = |message| self.report_problem(ProblemKind::CertificateReloadFailed, message);
+        crate::network::reload(&network, report).map_err(|error| NodeError::Transport {
+            kind: network.kind().into(),
+            problem: error.to_string(),
+        })
+    }
+
+    /// Returns a receiver that follows the set of revoked TLS keys and clients.
+    ///
+    /// If your program runs its own server that accepts the cluster's certificates, check them with
+    /// `tls::CertificateInfo::is_revoked`. Borrow the set only briefly, because a borrow blocks the
+    /// node from updating it.
+    pub fn revocations(&self) -> tokio::sync::watch::Receiver<BTreeSet<String>> {
+        self.revocations.watch()
+    }
+
+    /// Adds the numbers of `service` to `/metrics` and the status page, in place of its earlier
+    /// ones. Each request for those calls `source`, which must not own the node.
+    pub fn measure(
+        &self,
+        service: &str,
+        source: impl Fn() -> Vec<Measurement> + Send + Sync + 'static,
+    ) {
+        self.problems.reports.measurements.set(service, Arc::new(source));
+    }
+
+    /// Returns the present numbers of all services that [`measure`](Self::measure), by name.
+    pub fn measurements(&self) -> Vec<Measurement> {
+        self.problems.reports.measurements.read()
+    }
+
+    /// Sets [`Metrics::backups`](crate::Metrics::backups). A schedule of backups calls this.
+    pub fn report_backups(&self, backups: Option<BackupMetrics>) {
+        self.problems.reports.set_backups(backups);
+    }
+
+    /// Records the outcome of a background task: why it failed, or `None` if it succeeded.
+    ///
+    /// The [status](Self::status) has the failure as a problem until the next report of this kind.
+    pub fn report_problem(&self, kind: ProblemKind, message: Option<String>) {
+        self.problems.reports.set(kind, message);
+    }
+
+    /// Former name of [`Self::network_status`].
+    #[deprecated(note = "renamed to `network_status`")]
+    #[cfg(feature = "quic")]
+    pub fn quic_status(&self) -> Result<crate::NetworkStatus, NodeError> {
+        self.network_status()
+    }
+
+    /// Returns the client for the access policy and the types of a custom machine, if it has a
+    /// database or wraps the built-in store.
+    #[doc(hidden)]
+    pub fn guards(&self) -> Option<&Kv> {
+        self.guards.as_ref()
+    }
+
+    /// Like [`authorizer`](Node::authorizer), or `None` with a low-level state machine.
+    #[cfg(feature = "quic")]
+    #[doc(hidden)]
+    pub fn any_authorizer(&self, principal: &str) -> Option<Authorizer> {
+        let (replicator, shards) = (Arc::clone(&self.replicator), self.problems.shards.as_ref()?);
+        Some(Authorizer::new(replicator, shards, principal, self.access_staleness_max))
+    }
+
+    /// Returns the stage of the node, which determines the requests that its ports may serve.
+    #[cfg(feature = "quic")]
+    #[doc(hidden)]
+    pub fn life_cycle(&self) -> &crate::LifeCycle {
+        &self.life.cycle
+    }
+
+    /// Returns the TLS identity of the node and each later one, if it has a network transport.
+    #[cfg(feature = "quic")]
+    #[doc(hidden)]
+    pub fn identities(&self) -> Option<tokio::sync::watch::Receiver<Arc<crate::tls::Identity>>> {
+        Some(self.network().ok()?.identities())
+    }
+}
+
+impl Node<Namespaces> {
+    /// Returns the locally applied state of the namespaces.
+    pub fn shards(&self) -> &Shards {
+        &self.state.shards
+    }
+}
