@@ -34,30 +34,7 @@ use crate::{Extension, Refusal, ShardContext, ShardView, Table, envelope};
 ///   the version neither proposes nor votes for the activation. If the activation is decided
 ///   anyway, that node stops, as after any divergence.
 ///
-/// ```
-/// use quorate_replicator::Frame;
-/// use quorate_shard::kv::Op;
-/// use quorate_shard::{Rules, ShardView, Shards};
-///
-/// /// No value is longer than a hundred bytes.
-/// #[derive(Debug)]
-/// struct ShortValues;
-///
-/// impl Rules for ShortValues {
-///     fn check(&self, frame: &Frame, _shard: ShardView<'_>) -> Result<(), String> {
-///         // A payload that is not a KV operation belongs to another service.
-///         let Ok(op) = Op::decode(&frame.payload) else { return Ok(()) };
-///         match op.puts().map(|(_, value)| value.len()).max() {
-///             Some(bytes) if bytes > 100 => {
-///                 Err(format!("the value has {bytes} bytes, at most 100 are allowed here"))
-///             }
-///             _ => Ok(()),
-///         }
-///     }
-/// }
-///
-/// let (machine, shards) = Shards::builder().rules(1, ShortValues).build();
-/// ```
+/// [`Kv::set_rules`](crate::Kv::set_rules) has an example.
 pub trait Rules: fmt::Debug + Send + Sync + 'static {
     /// Checks `frame` against the state before its batch. Called for every operation except the one
     /// that sets the rules.

@@ -17,6 +17,20 @@ impl<S: ?Sized> Node<S> {
     ///
     /// The built-in store takes the payloads of [`Op::encode`](crate::kv::Op::encode). For any
     /// other bytes, open the node with [`Stateless`](crate::Stateless).
+    ///
+    /// ```
+    /// use quorate::ShardKey;
+    /// use quorate::kv::Op;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// let users = ShardKey::new("acme", "users")?;
+    /// let payload = Op::put(b"7", b"Ada").encode();
+    /// let (first, second) = (node.frame(&users, payload.clone()), node.frame(&users, payload));
+    /// assert_ne!(first.frame().id, second.frame().id);
+    /// # Ok(()) }
+    /// ```
     #[must_use = "nothing happens until the frame is proposed"]
     pub fn frame(&self, namespace: &ShardKey, payload: impl Into<Bytes>) -> Attempt {
         self.session.begin(namespace, payload, None)
@@ -26,6 +40,24 @@ impl<S: ?Sized> Node<S> {
     ///
     /// After [`Decision::Timeout`], propose the same frame again: it is applied at most once.
     /// [`Session::decide`](crate::Session::decide) takes another timeout, and also serves clients.
+    ///
+    /// ```
+    /// use quorate::kv::Op;
+    /// use quorate::{Decision, ShardKey};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// let frame = node.frame(&ShardKey::new("acme", "users")?, Op::put(b"7", b"Ada").encode());
+    /// let decision = loop {
+    ///     match node.propose(&frame).await? {
+    ///         Decision::Timeout => continue,
+    ///         decision => break decision,
+    ///     }
+    /// };
+    /// assert!(matches!(decision, Decision::Accept(_)));
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -88,6 +120,24 @@ impl<S: ?Sized> Node<S> {
     /// them, and with the cursor to store.
     ///
     /// See [`subscribe_fn`](crate::ReplicatorExt::subscribe_fn).
+    ///
+    /// ```
+    /// use quorate::{Config, Cursor, Node, Scope, ShardKey, Stateless};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// let node = Node::open_with(Config::in_memory(), Stateless).await?;
+    /// let (sender, payloads) = std::sync::mpsc::channel();
+    /// let subscription = node.subscribe(Scope::All, Cursor::now(), move |frames, _cursor| {
+    ///     frames.iter().try_for_each(|it| Ok(sender.send(it.frame.payload.clone())?))
+    /// }).await?;
+    ///
+    /// let frame = node.frame(&ShardKey::new("acme", "audit")?, "Ada has logged in");
+    /// let commit = node.propose(&frame).await?.accepted().unwrap();
+    /// subscription.wait_handled(commit.position).await?;
+    /// assert_eq!(payloads.try_recv().unwrap(), "Ada has logged in");
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

@@ -11,6 +11,18 @@ impl Node<Namespaces> {
     /// Waits until the node has applied all previously accepted frames and is ready to serve.
     /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
     ///
+    /// ```
+    /// use quorate::{Config, Health, Node};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// // `Config::in_dir` gives a durable node, and `Config::builder` reads a file.
+    /// let node = Node::open(Config::in_memory()).await?;
+    /// assert_eq!(node.status().health, Health::Ready);
+    /// node.close().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Fails if the configuration is invalid, the driver or transport cannot start, or the node
@@ -30,6 +42,17 @@ impl Node<()> {
     ///
     /// Waits until the node has applied all previously accepted frames and is ready to serve.
     /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
+    ///
+    /// ```
+    /// use quorate::{Config, Node, ShardKey, Stateless};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// let node = Node::open_with(Config::in_memory(), Stateless).await?;
+    /// let frame = node.frame(&ShardKey::new("acme", "audit")?, "any bytes");
+    /// assert!(node.propose(&frame).await?.accepted().is_some());
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

@@ -20,6 +20,21 @@ impl<S: ?Sized> Node<S> {
     /// [`open`](Node::open) already waits for this, unless `node.open_within` is zero. A node with
     /// a full disk counts as ready: it serves reads, and refuses proposals with an explanation.
     ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use quorate::{Config, Health, Node};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// let mut config = Config::in_memory();
+    /// config.node.open_within = Duration::ZERO;
+    /// let node = Node::open(config).await?;
+    /// node.ready(Duration::from_secs(10)).await?;
+    /// assert_eq!(node.status().health, Health::Ready);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Returns [`ReadError::Timeout`] if the node is not ready in time. Any other error explains
@@ -76,6 +91,23 @@ impl<S: ?Sized> Node<S> {
     /// `quorum`, validators attest a snapshot only if their checkpoints have the same index. A
     /// lagging validator may therefore have to wait for the next regular checkpoint.
     ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use quorate::{Config, Node};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let directory = tempfile::tempdir()?;
+    /// let node = Node::open(Config::in_dir(directory.path())).await?;
+    /// # let users = quorate::ShardKey::new("acme", "users")?;
+    /// let put = node.kv().put(&users, b"7", b"Ada", Default::default()).await?;
+    /// node.checkpoint(Duration::from_secs(60)).await?;
+    /// assert!(node.status().groups[0].checkpoint >= put.position.index);
+    /// # node.close().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// The durability is `memory`, the node has stopped, or a checkpoint is not durable in time.
@@ -103,6 +135,17 @@ impl<S: ?Sized> Node<S> {
     /// checkpoint. The node then waits for a running call of the state machine, and for a second
     /// for the checkpoints that are in progress or cheap.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let users = quorate::ShardKey::new("acme", "users")?;
+    /// node.close().await?;
+    /// let put = node.kv().put(&users, b"7", b"Ada", Default::default()).await;
+    /// assert_eq!(put.unwrap_err().kind(), quorate::ErrorKind::Closed);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// The node had stopped because of a fault, or the checkpoint of a single node has failed. It
@@ -117,6 +160,16 @@ impl<S: ?Sized> Node<S> {
     }
 
     /// Like [`close`](Self::close), and reports which nodes took over the leadership.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// let report = node.close_with_report().await?;
+    /// // A single node has no voter to transfer its groups to.
+    /// assert!(report.transfers.is_empty());
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

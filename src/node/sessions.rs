@@ -9,6 +9,24 @@ use super::Node;
 impl<S: ?Sized> Node<S> {
     /// Creates a session. Each payload proposed through it is applied at most once.
     ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use quorate::ShardKey;
+    /// use quorate::kv::Op;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// let (session, within) = (node.session()?, Duration::from_secs(10));
+    /// let users = ShardKey::new("acme", "users")?;
+    /// let first = session.propose(&users, Op::put(b"7", b"Ada").encode(), within).await?;
+    /// let second = session.propose(&users, Op::delete(b"7").encode(), within).await?;
+    /// assert!(first.position.index < second.position.index);
+    /// session.close(within).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Fails if the system's random source is unavailable.
@@ -17,6 +35,22 @@ impl<S: ?Sized> Node<S> {
     }
 
     /// Returns the replicator, the driver-independent interface for proposing frames.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use quorate::kv::PutOptions;
+    /// use quorate::{Consistency, ShardKey};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// let (users, within) = (ShardKey::new("acme", "users")?, Duration::from_secs(10));
+    /// let put = node.kv().put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    /// let read = node.replicator().read_barrier(&users, Consistency::Linearizable, within).await?;
+    /// assert!(read.index >= put.position.index);
+    /// # Ok(()) }
+    /// ```
     pub fn replicator(&self) -> &Arc<dyn Replicator> {
         &self.replicator
     }

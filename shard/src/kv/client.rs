@@ -26,6 +26,9 @@ use crate::{Refusal, Shards, envelope};
 /// A client for the keys of all namespaces. Clones share its session.
 ///
 /// All methods may be called concurrently.
+///
+/// In the examples, `kv` is `node.kv()` of a new `quorate::Node`, `users` is the [`ShardKey`] of
+/// the namespace `acme/users`, and `within` is a timeout.
 #[derive(Clone, Debug)]
 pub struct Kv {
     session: Arc<Session>,

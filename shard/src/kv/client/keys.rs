@@ -15,6 +15,22 @@ use crate::limits::DELETE_PREFIX_MAX;
 impl Kv {
     /// Sets a key.
     ///
+    /// ```
+    /// use quorate::kv::{Condition, KvError, PutOptions};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// let put = kv.put(&users, b"7", b"Ada", PutOptions::default().ttl_ms(60_000)).await?;
+    /// assert_eq!(put.revision, 1);
+    ///
+    /// let if_missing = PutOptions::default().only_if(Condition::Missing);
+    /// let again = kv.put(&users, b"7", b"Grace", if_missing).await;
+    /// assert!(matches!(again, Err(KvError::CompareFailed { .. })));
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`KvError::CompareFailed`] if the condition does not hold. For other errors,
@@ -41,6 +57,20 @@ impl Kv {
 
     /// Reads one key.
     ///
+    /// ```
+    /// use quorate::kv::{PutOptions, ReadOptions};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// kv.put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    /// let got = kv.get(&users, b"7", ReadOptions::default()).await?;
+    /// assert_eq!(got.entry.unwrap().value, "Ada");
+    /// assert_eq!(kv.get(&users, b"8", ReadOptions::default()).await?.entry, None);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// The requested freshness could not be confirmed in time. This applies to all reads.
@@ -59,6 +89,19 @@ impl Kv {
 
     /// Sets a key if it was last modified at revision `expected`. Revision 0 requires a missing
     /// key.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// let created = kv.compare_and_swap(&users, b"7", 0, b"Ada").await?;
+    /// kv.compare_and_swap(&users, b"7", created.revision, b"Grace").await?;
+    ///
+    /// let late = kv.compare_and_swap(&users, b"7", created.revision, b"Edsger").await;
+    /// assert_eq!(late.unwrap_err().kind(), quorate::ErrorKind::Conflict);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -79,6 +122,19 @@ impl Kv {
     }
 
     /// Removes a key. A missing key is not an error.
+    ///
+    /// ```
+    /// use quorate::kv::{DeleteOptions, PutOptions};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// kv.put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    /// assert!(kv.delete(&users, b"7", DeleteOptions::default()).await?.existed);
+    /// assert!(!kv.delete(&users, b"7", DeleteOptions::default()).await?.existed);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -104,6 +160,20 @@ impl Kv {
 
     /// Removes keys that start with `prefix`, up to the per-frame limit. The result reports whether
     /// more remain.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let within = std::time::Duration::from_secs(10);
+    /// for key in [b"guest/1", b"guest/2", b"staff/1"] {
+    ///     kv.put(&users, key, b"", Default::default()).await?;
+    /// }
+    /// let done = kv.delete_prefix(&users, b"guest/", within).await?;
+    /// assert_eq!((done.removed, done.more), (2, false));
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -131,6 +201,27 @@ impl Kv {
 
     /// Executes a transaction. A failed compare is not an error.
     ///
+    /// ```
+    /// use quorate::kv::{Compare, Condition, Transaction, TransactionOp};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let within = std::time::Duration::from_secs(10);
+    /// let register = Transaction {
+    ///     compare: vec![Compare { key: b"name/Ada", condition: Condition::Missing }],
+    ///     then: vec![
+    ///         TransactionOp::Put { key: b"name/Ada", value: b"7", ttl_ms: None },
+    ///         TransactionOp::Put { key: b"id/7", value: b"Ada", ttl_ms: None },
+    ///     ],
+    ///     otherwise: vec![],
+    /// };
+    /// assert!(kv.transaction(&users, register.clone(), within).await?.reply.succeeded);
+    /// assert!(!kv.transaction(&users, register, within).await?.reply.succeeded);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`put`](Self::put).
@@ -154,6 +245,27 @@ impl Kv {
 
     /// Returns a page of keys, all read at the page's revision.
     ///
+    /// ```
+    /// use quorate::kv::{PutOptions, ReadOptions, Scan};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// for key in [b"guest/1", b"guest/2", b"guest/3", b"staff/1"] {
+    ///     kv.put(&users, key, b"", PutOptions::default()).await?;
+    /// }
+    /// let (mut scan, mut keys) = (Scan::prefix(b"guest/").limit(2), Vec::new());
+    /// loop {
+    ///     let page = kv.scan(&users, &scan, ReadOptions::default()).await?;
+    ///     keys.extend(page.entries.into_iter().map(|entry| entry.key));
+    ///     let Some(token) = page.next else { break };
+    ///     scan = scan.after(token);
+    /// }
+    /// assert_eq!(keys, ["guest/1", "guest/2", "guest/3"]);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`get`](Self::get).
@@ -172,6 +284,22 @@ impl Kv {
 
     /// Returns a namespace's changes from revision `from` on; see
     /// [`Local::changes`](crate::kv::Local::changes).
+    ///
+    /// ```
+    /// use quorate::kv::{Changes, DeleteOptions, PutOptions, ReadOptions};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// let put = kv.put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    /// kv.delete(&users, b"7", DeleteOptions::default()).await?;
+    ///
+    /// let page = kv.changes(&users, put.revision, b"", 100, ReadOptions::default()).await?;
+    /// let Changes::Changes { changes, .. } = page else { panic!("compacted") };
+    /// assert!(changes[0].entry.is_some() && changes[1].entry.is_none());
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

@@ -20,6 +20,18 @@ impl Kv {
     /// Returns at most `max` names, capped at [`PAGE_KEYS_MAX`](crate::limits::PAGE_KEYS_MAX). If
     /// the page is full, there may be more.
     ///
+    /// ```
+    /// use quorate::kv::{OrgReadOptions, PutOptions};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// kv.put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    /// assert_eq!(kv.orgs(None, 100, OrgReadOptions::default()).await?, ["acme"]);
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`get`](Self::get).
@@ -37,6 +49,19 @@ impl Kv {
     }
 
     /// Lists the namespaces of `org` that follow `after`, in byte order.
+    ///
+    /// ```
+    /// use quorate::kv::{OrgReadOptions, PutOptions};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// kv.put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    /// let page = kv.namespaces("acme", None, 100, OrgReadOptions::default()).await?;
+    /// assert_eq!((&page.namespaces[0].shard, page.namespaces[0].keys), (&users, Some(1)));
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -57,6 +82,23 @@ impl Kv {
 
     /// Returns a page of keys across an organisation's namespaces; see
     /// [`Local::scan_org`](crate::kv::Local::scan_org).
+    ///
+    /// ```
+    /// use quorate::ShardKey;
+    /// use quorate::kv::{OrgReadOptions, PutOptions, Scan};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// kv.put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    /// kv.put(&ShardKey::new("acme", "orders")?, b"17", b"socks", PutOptions::default()).await?;
+    ///
+    /// let page = kv.scan_org("acme", &Scan::all(), OrgReadOptions::default()).await?;
+    /// let namespaces: Vec<_> = page.parts.iter().map(|part| part.shard.namespace()).collect();
+    /// assert_eq!(namespaces, ["orders", "users"]);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -80,6 +122,19 @@ impl Kv {
     /// This takes far fewer calls than a scan of each organisation. The result is empty once no
     /// organisation is left. The read is linearizable.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let within = std::time::Duration::from_secs(10);
+    /// kv.put(&users, b"7", b"Ada", Default::default()).await?;
+    /// let (org, page) = kv.scan_orgs(None, within).await?.remove(0);
+    /// assert_eq!(page.parts[0].entries[0].value, "Ada");
+    /// assert!(kv.scan_orgs(Some(&org), within).await?.is_empty());
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`scan_org`](Self::scan_org).
@@ -97,6 +152,26 @@ impl Kv {
 
     /// Pins the newest durable checkpoint of the group of `shard`, for consistent multi-page reads.
     ///
+    /// ```
+    /// use quorate::kv::PutOptions;
+    /// use quorate::{Config, Node};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let directory = tempfile::tempdir()?;
+    /// let node = Node::open(Config::in_dir(directory.path())).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// kv.put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    /// node.checkpoint(std::time::Duration::from_secs(60)).await?;
+    ///
+    /// let pinned = kv.pinned(&users).await?;
+    /// kv.put(&users, b"7", b"Grace", PutOptions::default()).await?;
+    /// assert_eq!(pinned.get(&users, b"7")?.entry.unwrap().value, "Ada");
+    /// # drop(pinned);
+    /// # node.close().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`ReadError::NoCheckpoint`](quorate_replicator::ReadError::NoCheckpoint) if there is none.
@@ -110,6 +185,20 @@ impl Kv {
 
     /// Returns the present log time of a namespace, as the node that answers estimates it. Use it
     /// to show or select deadlines, never to decide that one has passed.
+    ///
+    /// ```
+    /// use quorate::kv::{PutOptions, ReadOptions};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// kv.put(&users, b"7", b"Ada", PutOptions::default().ttl_ms(60_000)).await?;
+    /// let entry = kv.get(&users, b"7", ReadOptions::default()).await?.entry.unwrap();
+    /// let now = kv.log_time(&users, ReadOptions::default()).await?;
+    /// assert!(now < entry.expires.unwrap());
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -132,6 +221,20 @@ impl Kv {
     ///
     /// Its watches end as compacted. A later write creates the namespace again, above every
     /// revision that it had.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let within = std::time::Duration::from_secs(10);
+    /// kv.put(&users, b"7", b"Ada", Default::default()).await?;
+    /// assert!(kv.remove_namespace(&users, within).await.is_err());
+    ///
+    /// kv.delete(&users, b"7", Default::default()).await?;
+    /// assert!(kv.remove_namespace(&users, within).await?);
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///
@@ -156,6 +259,37 @@ impl Kv {
     ///
     /// The rules apply from the next batch on. Version 0 disables them.
     ///
+    /// ```
+    /// use quorate::kv::{Op, PutOptions};
+    /// use quorate::shard::{Rules, ShardView};
+    /// use quorate::{Config, Frame, NodeBuilder, builtin};
+    ///
+    /// #[derive(Debug)]
+    /// struct ShortValues;
+    ///
+    /// impl Rules for ShortValues {
+    ///     fn check(&self, frame: &Frame, _shard: ShardView<'_>) -> Result<(), String> {
+    ///         // A payload that is not a KV operation belongs to another service.
+    ///         let Ok(op) = Op::decode(&frame.payload) else { return Ok(()) };
+    ///         match op.puts().map(|(_, value)| value.len()).max() {
+    ///             Some(bytes @ 101..) => Err(format!("{bytes} bytes exceed the limit of 100")),
+    ///             _ => Ok(()),
+    ///         }
+    ///     }
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// let shards = builtin::shards().rules(1, ShortValues);
+    /// let node = NodeBuilder::new(Config::in_memory()).shards(shards).open().await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let within = std::time::Duration::from_secs(10);
+    /// kv.set_rules(&users, 1, within).await?;
+    /// let put = kv.put(&users, b"7", &[0; 101], PutOptions::default()).await;
+    /// assert!(put.unwrap_err().to_string().contains("101 bytes exceed"));
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`KvError::Session`] with
@@ -178,6 +312,18 @@ impl Kv {
 
     /// Returns each group's current state size and limit, read through consensus.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let within = std::time::Duration::from_secs(10);
+    /// kv.put(&users, b"7", &[0; 1000], Default::default()).await?;
+    /// let limits = kv.state_limits(within).await?;
+    /// assert!((1000..limits[0].bytes_max).contains(&limits[0].bytes));
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`put`](Self::put).
@@ -193,6 +339,16 @@ impl Kv {
     ///
     /// The limit is replicated, and lasts until it is set again. Every node needs enough memory for
     /// it.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, within) = (node.kv(), std::time::Duration::from_secs(10));
+    /// let limits = kv.set_state_limit(64 << 20, within).await?;
+    /// assert!(limits.iter().all(|limit| limit.bytes_max == 64 << 20));
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

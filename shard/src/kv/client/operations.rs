@@ -14,6 +14,19 @@ use crate::kv::{KvError, Op};
 impl Kv {
     /// Proposes any KV operation and returns its reply, which may be a refusal by the shard.
     ///
+    /// ```
+    /// use quorate::kv::{Op, Reply};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let within = std::time::Duration::from_secs(10);
+    /// let done = kv.propose(&users, &Op::compare_and_swap(b"7", 5, b"Ada"), within).await?;
+    /// assert!(matches!(done.reply, Reply::CompareFailed { actual: 0, .. }));
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`KvError::Refused`] means that the operation failed local checks and was not proposed.
@@ -39,6 +52,25 @@ impl Kv {
     /// [`set_state_limit`](Self::set_state_limit), whose replies have other formats. Call those
     /// methods again instead.
     ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use quorate::SessionError;
+    /// use quorate::kv::{KvError, Op, Reply};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let within = std::time::Duration::from_secs(10);
+    /// let mut outcome = kv.propose(&users, &Op::put(b"7", b"Ada"), Duration::from_nanos(1)).await;
+    /// while let Err(KvError::Session(SessionError::Unknown { attempt, error: None })) = outcome {
+    ///     outcome = kv.resume(*attempt, within).await;
+    /// }
+    /// assert!(matches!(outcome?.reply, Reply::Put { revision: 1, .. }));
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// As [`propose`](Self::propose).
@@ -56,6 +88,26 @@ impl Kv {
     ///
     /// After an unknown outcome, make another attempt instead of [resuming](Self::resume). Writes
     /// fail with [`Invalid`](quorate_replicator::ProposeError::Invalid) below protocol version 4.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use quorate::kv::PutOptions;
+    /// use quorate::shard::IdempotencyKey;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// # let (kv, users) = (node.kv(), quorate::ShardKey::new("acme", "users")?);
+    /// # let request_hash = [0; 32];
+    /// let ttl = Duration::from_secs(3600);
+    /// for _attempt in 0..2 {
+    ///     let key = IdempotencyKey::new("shop", b"request-17", request_hash, ttl).unwrap();
+    ///     let put = kv.idempotent(key).put(&users, b"7", b"Ada", PutOptions::default()).await?;
+    ///     assert_eq!(put.revision, 1);
+    /// }
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn idempotent(&self, key: IdempotencyKey) -> Self {
         Self { key: Some(Arc::new(key)), ..self.clone() }
