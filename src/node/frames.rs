@@ -119,6 +119,10 @@ impl<S: ?Sized> Node<S> {
     /// Calls `handler` with the accepted frames in `scope` after `from`, whichever node proposed
     /// them, and with the cursor to store.
     ///
+    /// **A frame is a request, not a change of the key-value store.** A failed compare-and-swap
+    /// looks like a put, a transaction shows both branches, and an expiry has no frame. A cache or
+    /// an index needs `Node::watch`, once for each namespace; `docs/watch.md` has such a cache.
+    ///
     /// See [`subscribe_fn`](crate::ReplicatorExt::subscribe_fn).
     ///
     /// ```

@@ -36,7 +36,7 @@ impl Node<Namespaces> {
         &self.state.kv
     }
 
-    /// Starts a watch of a namespace's keys.
+    /// Starts a watch of a namespace's keys. `docs/watch.md` builds a cache from it.
     ///
     /// ```
     /// use quorate::ShardKey;

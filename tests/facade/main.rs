@@ -2,6 +2,8 @@
 
 #[cfg(all(feature = "audit", feature = "quorum"))]
 mod audit;
+#[cfg(all(feature = "local", feature = "testing", feature = "watch"))]
+mod cache;
 #[cfg(all(feature = "quorum", feature = "raft", feature = "testing"))]
 mod cluster;
 mod cold;
