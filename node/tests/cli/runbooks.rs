@@ -88,6 +88,7 @@ macro_rules! scenarios {
 scenarios! {
     quick_start_works: [
         Block("Quick start", 0),
+        Block("Performance", 0),
         Dev("The server", 0),
         Block("The server", 1),
     ],
