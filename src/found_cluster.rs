@@ -1,6 +1,7 @@
 //! Founds a cluster from a program.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_client::ClientConfig;
@@ -12,6 +13,11 @@ use crate::{Config, builtin};
 
 /// The name of the client, and of its directory.
 const CLIENT: &str = "client";
+
+/// The folder in which the files are made, and its name once it has all of them. After a crash, the
+/// next call discards the first, and finishes moving the files out of the second.
+const DRAFT: &str = ".draft";
+const COMPLETE_DRAFT: &str = ".complete-draft";
 
 /// The configurations that [`found_cluster`] returns. A program may change them before use.
 #[derive(Clone, Debug)]
@@ -28,7 +34,8 @@ pub struct FoundedCluster {
 /// `driver` is a value of `driver.kind`, and each address is the `HOST:PORT` of one node. For port
 /// 0, the first call chooses a port that is free on this machine. A later call with the same
 /// arguments returns the same cluster, so each process of a cluster on one machine can make it,
-/// also at the same time.
+/// also at the same time. To survive the loss of a node, `raft` needs three addresses, and `quorum`
+/// four.
 ///
 /// The files are those of `quorate init-cluster`: `n1/node.toml`, `client/client.toml` and so on.
 /// A node stores its data in its folder. For several machines, call this once, copy one node's
@@ -78,18 +85,23 @@ pub fn found_cluster(
 
 fn found(directory: &Path, driver: &str, addresses: &[&str]) -> Result<FoundedCluster, Error> {
     check_driver(driver, addresses.len())?;
-    let failed = |error: std::io::Error| SetupError::File(directory.into(), error.into());
+    let failed = |error: io::Error| SetupError::File(directory.into(), error.into());
     fs::create_dir_all(directory).map_err(failed)?;
-    let lock = files::lock(directory);
-    if !directory.join(CLUSTER_FILE).try_exists().map_err(failed)? {
+    let _lock = files::lock(directory);
+    let (draft, complete) = (directory.join(DRAFT), directory.join(COMPLETE_DRAFT));
+    let exists = |path: &Path| path.try_exists().map_err(failed);
+    if !exists(&directory.join(CLUSTER_FILE))? && !exists(&complete)? {
+        if exists(&draft)? {
+            fs::remove_dir_all(&draft).map_err(failed)?;
+        }
         files::check_empty(directory)?;
-        let (cluster, days) = (describe(driver, addresses)?, Cluster::CERTIFICATE_DAYS);
-        cluster.create(directory, &[CLIENT.into()], days, "quorate").inspect_err(|_| {
-            // Without the lock, the files may be those of another process.
-            if lock.is_some() {
-                remove_entries(directory);
-            }
-        })?;
+        let cluster = describe(driver, addresses)?;
+        fs::create_dir(&draft).map_err(failed)?;
+        cluster.create(&draft, &[CLIENT.into()], Cluster::CERTIFICATE_DAYS, "quorate")?;
+        fs::rename(&draft, &complete).map_err(failed)?;
+    }
+    if exists(&complete)? {
+        move_entries(&complete, directory).map_err(failed)?;
     }
     let cluster = Cluster::load(directory)?;
     check_same(&cluster, directory, driver, addresses)?;
@@ -163,9 +175,13 @@ fn check_same(
     Err(Error::new(ErrorKind::Conflict, error))
 }
 
-/// Empties a directory after a failed founding, so that the next call can try again.
-fn remove_entries(directory: &Path) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
+/// Moves all entries of `from` up into `to`, and removes `from`.
+fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
+    let sync = || File::open(to)?.sync_all();
+    sync()?;
+    for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
+        fs::rename(entry.path(), to.join(entry.file_name()))?;
     }
+    sync()?;
+    fs::remove_dir(from)
 }

@@ -78,20 +78,24 @@ impl<S: ?Sized> Node<S> {
     /// call gives up when no frame is decided for `within`. [`Session::propose_all`] has the
     /// details, and also serves clients.
     ///
+    /// **The store may refuse the operation of an accepted frame**, for example when it is full.
+    /// That does not end the call, so check each reply.
+    ///
     /// ```
     /// # use std::time::Duration;
-    /// # use quorate::kv::Op;
+    /// # use quorate::kv::{Op, Reply};
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), quorate::Error> {
     /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
     /// let tasks = quorate::ShardKey::new("acme", "tasks")?;
     /// let put = |n: u32| (tasks.clone(), Op::put(&n.to_be_bytes(), b"open").encode());
-    /// let mut accepted = 0;
+    /// let mut stored = 0;
     /// node.propose_all((0..5000).map(put), Duration::from_secs(30), |_index, outcome| {
-    ///     accepted += usize::from(outcome.is_ok());
+    ///     let reply = outcome.as_ref().map(|commit| commit.reply.bytes().map(Reply::decode));
+    ///     stored += usize::from(matches!(reply, Ok(Some(Ok(Reply::Put { .. })))));
     /// })
     /// .await?;
-    /// assert_eq!(accepted, 5000);
+    /// assert_eq!(stored, 5000);
     /// # Ok(node.close().await?)
     /// # }
     /// ```

@@ -129,7 +129,7 @@ impl<S: ?Sized> Node<S> {
 
     /// Shuts the node down and releases its data directory. It may be called again.
     ///
-    /// The node first [closes its locks](Locks::close), and transfers the groups that it leads to
+    /// The node first closes its locks, and transfers the groups that it leads to
     /// other voters. With types, it also makes a [checkpoint](Self::checkpoint). A member has two
     /// seconds for all that. A single node with types or a database has a minute for its
     /// checkpoint. The node then waits for a running call of the state machine, and for a second

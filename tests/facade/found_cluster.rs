@@ -104,3 +104,34 @@ fn mistake_leaves_the_directory_free_for_the_corrected_call() {
     }
     found_cluster(&directory, "raft", &[ANY_PORT]).unwrap();
 }
+
+/// Rebuilds what a kill leaves, after each number of entries that were written or moved.
+#[test]
+fn call_after_a_kill_founds_a_whole_cluster() {
+    let found = |directory: &Path| found_cluster(directory, "quorum", &[ANY_PORT; 4]).unwrap();
+    let entries = |directory: &Path| Vec::from_iter(fs::read_dir(directory).unwrap().flatten());
+    for (draft, is_complete) in [(".draft", false), (".complete-draft", true)] {
+        for done in 0.. {
+            let directory = tempfile::tempdir().unwrap();
+            found(directory.path());
+            let (before, all) = (files(directory.path()), entries(directory.path()));
+            let draft = directory.path().join(draft);
+            fs::create_dir(&draft).unwrap();
+            for (number, entry) in all.iter().enumerate() {
+                if (number < done) != is_complete {
+                    fs::rename(entry.path(), draft.join(entry.file_name())).unwrap();
+                } else if !is_complete {
+                    let path = entry.path();
+                    fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).unwrap();
+                }
+            }
+            found(directory.path());
+            let after = files(directory.path());
+            assert!(after.keys().eq(before.keys()) && !draft.exists(), "{draft:?}, {done}");
+            assert_eq!(after == before, is_complete, "{draft:?}, {done}");
+            if done == all.len() {
+                break;
+            }
+        }
+    }
+}

@@ -34,7 +34,8 @@ impl Session {
     /// of each.
     ///
     /// The call sends the frames in chunks of about a thousand frames or a megabyte, one for each
-    /// group at a time, and takes no more from `payloads` than that. It retries through a failover,
+    /// group at a time, and takes no more from `payloads` than that. A chunk leaves only when it is
+    /// full or `payloads` ends. The call retries through a failover,
     /// and each frame is applied at most once. It gives up when a group decides none of its frames
     /// for `within`.
     ///
