@@ -141,15 +141,16 @@ impl ShardsBuilder {
     pub fn build(mut self) -> (ShardMachine, Shards) {
         self.extensions.push(Arc::new(self.rules.clone()));
         let mut extensions = Extensions::new(self.extensions, self.rules);
-        (extensions.types, extensions.jump_clock) = (self.types, self.jump_clock);
-        extensions.database = self.database;
+        let types = Arc::new(self.types);
+        extensions.add_types(Arc::clone(&types) as _);
+        (extensions.database, extensions.jump_clock) = (self.database, self.jump_clock);
         let extensions = Arc::new(extensions);
         let cooling =
             self.cold.map(|(file, limits)| Cooling::new(file, limits, Arc::clone(&extensions)));
-        let shards = Shards::new(Arc::clone(&extensions), cooling);
+        let shards = Shards::new(Arc::clone(&extensions), types, cooling);
         let mut core = Core::new(self.limits);
         core.retention = Retention::new(HistoryBudget::new(self.history_bytes));
-        core.access = AccessState::new(self.verifier);
-        (ShardMachine::new(shards.clone(), core, extensions), shards)
+        let access = AccessState::new(self.verifier);
+        (ShardMachine::new(shards.clone(), core, access, extensions), shards)
     }
 }

@@ -5,14 +5,15 @@ pub(crate) mod context;
 pub(crate) mod deadline;
 pub(crate) mod extensions;
 pub(crate) mod fingerprint;
+pub(crate) mod permission;
 pub(crate) mod refusal;
 pub(crate) mod transact;
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use crate::access::Permission;
 use crate::effort::Effort;
+use crate::extension::permission::Permission;
 use crate::{Refusal, ShardContext, ShardView, Table};
 
 /// The first operation kind available to applications. Lower kinds are reserved for current and

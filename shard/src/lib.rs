@@ -152,6 +152,7 @@ mod rows;
 mod rules;
 mod shard;
 mod shards;
+mod values;
 
 pub use builder::ShardsBuilder;
 pub use changes::ChangeView;

@@ -25,7 +25,7 @@ use self::slow_commands::SlowCommands;
 use crate::access::{self, AccessState, Admission, Permission, Totals, footprint};
 use crate::changes::retention::Retention;
 use crate::checkpoint::layout::{ACCESS_KEY, floor_pair};
-use crate::checkpoint::restore::restore;
+use crate::checkpoint::restore::{Restored, restore};
 use crate::envelope;
 use crate::extension::answer::AnswerBuffer;
 use crate::extension::context::{ShardContext, WRITES_KEPT};
@@ -45,13 +45,15 @@ use crate::revisions::fork;
 use crate::revisions::removal::{Removal, is_removal};
 use crate::routing::placement::Phase;
 use crate::rows::PREFETCH_KEYS;
+use crate::rows::table::VALUE_TABLE;
 use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
 use crate::state::apply::TypeOperation;
+use crate::state::checkpoint::TypesState;
 use crate::state::edits::{self, may_migrate};
 use crate::state::extension::validate as validate_command;
 use crate::state::wire::{COMMAND, COMPLETE_EFFECT, KINDS as TYPE_KINDS, is_command};
-use crate::state::{admission, migration, runner};
+use crate::state::{admission, change, migration, runner};
 use crate::{Refusal, Shards};
 
 /// The state machine that applies frames to shards.
@@ -64,6 +66,8 @@ pub struct ShardMachine {
     world_index: usize,
     world: Arc<World>,
     core: Core,
+    access: AccessState,
+    types: TypesState,
     /// The limits before the first batch.
     first_limits: Limits,
     extensions: Arc<Extensions>,
@@ -81,11 +85,17 @@ pub struct ShardMachine {
 }
 
 impl ShardMachine {
-    pub(crate) fn new(shards: Shards, core: Core, extensions: Arc<Extensions>) -> Self {
-        let world = Arc::new(World::new(shards.group_cooling(), &core.types.group));
+    pub(crate) fn new(
+        shards: Shards,
+        core: Core,
+        access: AccessState,
+        extensions: Arc<Extensions>,
+    ) -> Self {
+        let types = TypesState::new();
+        let world = Arc::new(World::new(shards.group_cooling(), Arc::clone(&types.group) as _));
         world.set_bytes(core.bytes, core.limits.state_bytes_max);
         let world_index = shards.add(Arc::clone(&world));
-        shards.policies.set(world_index, core.access.policy());
+        shards.policies.set(world_index, access.policy());
         let (answer, woken) = (AnswerBuffer::default(), Vec::new());
         let (moves, router) = (MoveBatch::default(), Arc::new(ShardRouter(shards.clone())));
         let (totals, first_limits) = (Totals::default(), core.limits);
@@ -94,6 +104,8 @@ impl ShardMachine {
             world_index,
             world,
             core,
+            access,
+            types,
             first_limits,
             extensions,
             totals,
@@ -110,8 +122,9 @@ impl ShardMachine {
     fn next_group(&self, group: GroupId) -> Self {
         let mut core = Core::new(self.core.limits);
         core.retention = Retention::new(self.core.retention.budget().sibling());
-        core.access = AccessState::new(self.core.access.verifier());
-        let mut sibling = Self::new(self.shards.clone(), core, Arc::clone(&self.extensions));
+        let access = AccessState::new(self.access.verifier());
+        let mut sibling =
+            Self::new(self.shards.clone(), core, access, Arc::clone(&self.extensions));
         sibling.settlements = Arc::clone(&self.settlements);
         assert_eq!(
             sibling.world_index,
@@ -127,10 +140,10 @@ impl ShardMachine {
             panic!("{cause}");
         }
         self.core.protocol = outcomes.protocol();
-        self.core.types.follow(self.core.protocol, || self.world.all());
+        self.types.follow(self.core.protocol, || self.world.all());
         (self.moves.group, self.moves.index) = (batch.group, batch.index);
         let (group, epoch, index) = (batch.group, batch.epoch, batch.index.saturating_sub(1));
-        self.core.types.before_batch = Position { group, epoch, index, slot: u32::MAX };
+        self.types.before_batch = Position { group, epoch, index, slot: u32::MAX };
         // Reset the budget, because a restored node does not know the previous batch's remainder.
         self.core.removals = BATCH_REMOVALS_MAX;
         self.handle_due(batch.log_time, outcomes);
@@ -141,19 +154,18 @@ impl ShardMachine {
 
     #[inline]
     fn end_batch(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
-        if self.core.types.has_definitions() {
+        if self.types.has_definitions() {
             self.activate_types(batch, outcomes);
         }
-        self.core.types.steps.skipped.clear();
+        self.types.steps.skipped.clear();
         if !self.moves.fences.is_empty() {
             self.apply_fences(batch.log_time, outcomes);
         }
         self.world.set_bytes(self.core.bytes, self.core.limits.state_bytes_max);
         self.core.peak_bytes = self.core.peak_bytes.max(self.core.bytes);
         self.world.last_batch.set(batch.log_time);
-        if !self.extensions.types.0.is_empty() {
-            self.world
-                .set_position(Position { index: batch.index, ..self.core.types.before_batch });
+        if !self.shards.registry().is_empty() {
+            self.world.set_position(Position { index: batch.index, ..self.types.before_batch });
         }
         self.core.retention.trim();
         while let Some(waker) = self.woken.pop() {
@@ -178,7 +190,10 @@ impl ShardMachine {
             let before = footprint(&state);
             let mut context =
                 ShardContext::new(&mut self.core, &shard, &mut state, extension.tables(), now);
-            extension.due(table, key.as_slice(), &mut context);
+            match table {
+                VALUE_TABLE => change::deadline(key.as_slice(), &mut self.types, &mut context),
+                _ => extension.due(table, key.as_slice(), &mut context),
+            }
             // Remove a row that the extension left due, or it would stay due forever.
             let row = context.get(table, key.as_slice());
             if row.and_then(|row| row.deadline()).is_some_and(|at| at <= context.log_time()) {
@@ -205,7 +220,7 @@ impl ShardMachine {
             let (frame, before) = (&item.frame, footprint(&state));
             let at = (batch.log_time, batch.position(item));
             let is_renewal = |operation: &[u8]| self.extensions.is_renewal(operation);
-            match self.core.access.admit(frame, batch.log_time, self.core.protocol, is_renewal) {
+            match self.access.admit(frame, batch.log_time, self.core.protocol, is_renewal) {
                 Ok(admission) if access::is_change(admission.operation) => {
                     self.change_policy(frame, admission, &shard, &mut state, at, outcomes);
                 }
@@ -297,12 +312,11 @@ impl ShardMachine {
     /// Activates the types that the batch has defined, and migrates their values.
     #[cold]
     fn activate_types(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
-        for migration in migration::activate(&self.extensions.types.0, &mut self.core, &self.world)
-        {
+        for migration in migration::activate(self.shards.registry(), &mut self.types, &self.world) {
             let (name, mut state) = (migration.shard.key(), self.world.write(&migration.shard));
             let from = state.revision + 1;
             outcomes.change(name.as_str().as_bytes());
-            migration.apply(&mut self.core, &mut state, batch, outcomes);
+            migration.apply(&mut self.core, &mut self.types, &mut state, batch, outcomes);
             self.notify(name, &state, from);
         }
     }
@@ -317,7 +331,7 @@ impl ShardMachine {
         (now, position): (LogTime, Position),
         outcomes: &mut Outcomes,
     ) {
-        let checked = self.core.access.check_change(frame, admission.operation, self.core.protocol);
+        let checked = self.access.check_change(frame, admission.operation, self.core.protocol);
         let applied = checked.and_then(|checked| {
             if self.extensions.database.is_some() {
                 checked.check_for_database()?;
@@ -341,9 +355,9 @@ impl ShardMachine {
                 None => reply(context, answer.begin()),
             })?;
             if is_new {
-                self.core.access.install(checked, outcomes);
-                self.totals.follow(self.core.access.policy());
-                self.shards.policies.set(self.world_index, self.core.access.policy());
+                self.access.install(checked, outcomes);
+                self.totals.follow(self.access.policy());
+                self.shards.policies.set(self.world_index, self.access.policy());
             }
             Ok(())
         });
@@ -385,14 +399,15 @@ impl ShardMachine {
             Err(refusal) => return outcomes.answer(envelope::encode_refusal(&refusal)),
         };
         self.extensions.note_use(extension);
-        let Self { core, world, totals, answer, .. } = self;
-        let limits = |limit| totals.limits(core.access.policy(), limit, world, shard.key(), state);
+        let Self { core, world, access, types, totals, answer, .. } = self;
+        let limits = |limit| totals.limits(access.policy(), limit, world, shard.key(), state);
         let limits = admission.limit.map(limits).unwrap_or_default();
         if TYPE_KINDS.contains(&kind) {
-            let registry = &self.extensions.types.0;
+            let registry = self.shards.registry();
             let operation = TypeOperation {
                 registry,
                 core,
+                types,
                 shard,
                 state,
                 outcomes,
@@ -431,7 +446,7 @@ impl ShardMachine {
         let mut applied = transact(core, shard, state, tables, now, outcomes, &mut operation);
         if let Err(Refusal::StateFull { limit }) = applied
             && let Some(reserve) = runner::reserve(shard.key(), state.bytes, core.protocol)
-            && core.access.is_by_admin(&admission)
+            && access.is_by_admin(&admission)
         {
             let raised = core.bytes.max(limit).saturating_add(reserve);
             let limit = std::mem::replace(&mut core.limits.state_bytes_max, raised);
@@ -462,7 +477,7 @@ impl StateMachine for ShardMachine {
             planted!(FencedWithinBatch, self.apply_fences(batch.log_time, outcomes));
         }
         self.end_batch(batch, outcomes);
-        if let Some(began) = began.filter(|_| self.core.types.recent.has(batch.index)) {
+        if let Some(began) = began.filter(|_| self.types.recent.has(batch.index)) {
             self.slow_commands.record(began.elapsed(), batch.frames.len());
         }
     }
@@ -470,14 +485,14 @@ impl StateMachine for ShardMachine {
     fn knows(&self, frame: &Frame) -> Result<(), String> {
         let frame = &*access::without_principal(frame);
         if access::is_change(&frame.payload) {
-            return self.core.access.knows(&frame.payload);
+            return self.access.knows(&frame.payload);
         }
         match self.extensions.of_op(&frame.payload) {
             Ok((extension, kind, _)) if !extension.knows(kind) => {
                 return Err(Refusal::UnknownKind { kind }.to_string());
             }
             Ok((_, kind, body)) if TYPE_KINDS.contains(&kind) => {
-                return self.extensions.types.check_known(&self.core.types, kind, body);
+                return self.shards.types.check_known(&self.types, kind, body);
             }
             Err(_) if is_step(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
             Err(unknown @ Refusal::UnknownKind { .. }) => return Err(unknown.to_string()),
@@ -499,8 +514,12 @@ impl StateMachine for ShardMachine {
     }
 
     fn validate(&self, frame: &Frame) -> Result<(), String> {
-        let permission = |operation: &[u8]| self.extensions.permission(operation);
-        self.core.access.authorize(frame, permission).map_err(|denial| denial.message)?;
+        let permission = |operation: &[u8]| match self.extensions.of_op(operation) {
+            Ok((extension, kind, body)) => extension.permission(kind, body),
+            Err(_) if is_step(operation) => Permission::ClusterAdmin,
+            Err(_) => Permission::ReadWrite,
+        };
+        self.access.authorize(frame, permission).map_err(|denial| denial.message)?;
         let frame = &*access::without_principal(frame);
         if is_step(&frame.payload) {
             return Ok(());
@@ -510,7 +529,7 @@ impl StateMachine for ShardMachine {
         {
             return Err(Moved::to(role.peer).to_string());
         }
-        validate_command(&frame.payload, &self.core.types.group)?;
+        validate_command(&frame.payload, &self.types.group)?;
         let rules = &self.extensions.rules;
         match RuleBook::version_of(frame) {
             // The reason is replicated, so it must not depend on which other versions are
@@ -533,7 +552,7 @@ impl StateMachine for ShardMachine {
 
     fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
         let operation = (&frame.shard, access::operation_of(&frame.payload));
-        admission::check(&self.extensions.types.0, &self.core.types.group, operation, protocol)
+        admission::check(self.shards.registry(), &self.types.group, operation, protocol)
     }
 
     fn is_essential(&self, frame: &Frame) -> bool {
@@ -546,7 +565,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn application(&mut self) -> Option<&mut dyn Application> {
-        if self.extensions.types.0.is_empty() { None } else { Some(self) }
+        if self.shards.registry().is_empty() { None } else { Some(self) }
     }
 
     fn next_deadline(&self) -> Option<LogTime> {
@@ -563,24 +582,26 @@ impl StateMachine for ShardMachine {
         }
         let pairs = journal.into_pairs(self.core.limits.state_bytes_max);
         let pairs = pairs.chain(floor_pair(self.world.floor()));
-        let pairs =
-            pairs.chain(self.core.types.begin_checkpoint(self.extensions.types.0.program()));
-        Box::new(pairs.chain(self.core.access.pairs(ACCESS_KEY)))
+        let pairs = pairs.chain(self.types.begin_checkpoint(self.shards.registry().program()));
+        Box::new(pairs.chain(self.access.pairs(ACCESS_KEY)))
     }
 
     fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
         // Readers keep seeing the old state until the new one is complete.
         let cooling = self.shards.group_cooling();
-        let (mut core, mut world) = restore(reader, self.core.limits, &self.extensions, cooling)?;
-        *core.types.group.timeline() =
+        let program = (&*self.extensions, self.shards.registry());
+        let Restored { mut core, mut world, mut access, types } =
+            restore(reader, self.core.limits, program, cooling)?;
+        *types.group.timeline() =
             self.restored_timeline.take().unwrap_or_else(|| reader.timeline());
         core.retention = Retention::new(self.core.retention.budget().successor());
-        core.access.set_verifier(self.core.access.verifier())?;
-        self.shards.policies.set(self.world_index, core.access.policy());
+        access.set_verifier(self.access.verifier())?;
+        self.shards.policies.set(self.world_index, access.policy());
         world.read_gate = Arc::clone(&self.world.read_gate);
         let world = Arc::new(world);
         world.set_bytes(core.bytes, core.limits.state_bytes_max);
-        (self.core, self.totals) = (core, Totals::default());
+        (self.core, self.access, self.types, self.totals) =
+            (core, access, types, Totals::default());
         self.shards.replace(self.world_index, Arc::clone(&world));
         std::mem::replace(&mut self.world, world).waiters.close();
         Ok(())
@@ -599,12 +620,13 @@ impl StateMachine for ShardMachine {
         let clock = &self.extensions.jump_clock;
         // Only the key spaces of the etcd API have slow work.
         clock.has_key_space.fetch_or(self.extensions.may_be_slow(), Relaxed);
-        *self.core.types.group.timeline() = timeline.id;
+        *self.types.group.timeline() = timeline.id;
         fork::begin_timeline(&self.world, &mut self.core.journal, timeline, clock);
     }
 
     fn name(&self) -> String {
-        self.extensions.names()
+        let types = self.shards.registry().components();
+        Vec::from_iter(self.extensions.required_names().chain(types)).join("+")
     }
 
     fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
@@ -635,7 +657,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn checkpoint_may_block(&self) -> bool {
-        self.core.types.has_changed_values() || self.needs_repack()
+        self.types.has_changed_values() || self.needs_repack()
     }
 }
 
@@ -644,15 +666,15 @@ impl Application for ShardMachine {
         // Clean up after the batch that panicked. The next restore resets all other state.
         (self.moves, self.core.limits) = (MoveBatch::default(), self.first_limits);
         self.woken.drain(..).for_each(Waker::wake);
-        self.core.types.steps.take_culprit()
+        self.types.steps.take_culprit()
     }
 
     fn skip(&mut self, step: &str) {
-        self.core.types.steps.skipped.push(step.into());
+        self.types.steps.skipped.push(step.into());
     }
 
     fn review(&mut self) -> Option<Review> {
-        self.core.types.review()
+        self.types.review()
     }
 
     fn restores_in(&mut self, timeline: TimelineId) {
@@ -664,30 +686,30 @@ impl Application for ShardMachine {
     }
 
     fn restored_under(&mut self, protocol: u8) {
-        self.core.types.restored_under = protocol;
+        self.types.restored_under = protocol;
     }
 
     fn dropped_fields(&self) -> Option<&DroppedFields> {
-        self.core.types.group.dropped.get()
+        self.types.group.dropped.get()
     }
 
     fn edits(&self) -> Vec<Edit> {
-        self.core.types.group.edits.get().cloned().unwrap_or_default()
+        self.types.group.edits.get().cloned().unwrap_or_default()
     }
 
     fn edit_of(&self, activation: &Frame) -> Option<Edit> {
-        edits::of_activation(&self.extensions.types.0, access::operation_of(&activation.payload))
+        edits::of_activation(self.shards.registry(), access::operation_of(&activation.payload))
     }
 
     fn may_run_step(&self, frames: &[Frame], log_time: LogTime) -> bool {
-        let types = &self.core.types;
+        let types = &self.types;
         let runs = |operation| is_command(operation) || may_migrate(operation, &types.group);
         types.restored_deadline.is_some_and(|deadline| deadline <= log_time)
             || frames.iter().any(|frame| runs(access::operation_of(&frame.payload)))
     }
 
     fn would_replay(&self) -> bool {
-        self.core.types.has_changed_values()
+        self.types.has_changed_values()
     }
 
     fn is_command(&self, frame: &Frame) -> bool {
@@ -695,7 +717,7 @@ impl Application for ShardMachine {
     }
 
     fn steps_in(&self, batches: RangeInclusive<u64>) -> Option<String> {
-        self.core.types.recent.describe(batches, &self.extensions.types.0)
+        self.types.recent.describe(batches, self.shards.registry())
     }
 
     fn read_gate(&self) -> Option<Arc<ReadGate>> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_replicator::Frame;
 
-use crate::access::Permission;
+use crate::extension::permission::Permission;
 use crate::rules::rules_version::{KEY, TABLE};
 use crate::{Extension, Refusal, ShardContext, ShardView, Table, envelope};
 

@@ -18,7 +18,7 @@ use crate::rows::Rows;
 use crate::rows::row::{Row, RowView};
 use crate::rows::table::KV_TABLE;
 use crate::rules::rules_version;
-use crate::state::value::Values;
+use crate::values::Values;
 
 /// One namespace's state behind a lock. A shard has no task, file or timer of its own.
 pub(crate) struct Shard {

@@ -29,7 +29,9 @@ use crate::limits::PAGE_KEYS_MAX;
 use crate::routing::placement::{Placement, Role};
 use crate::routing::route::route;
 use crate::shard::ShardView;
+use crate::state::extension::TypesExtension;
 use crate::state::guard::catching;
+use crate::state::registry::Registry;
 use crate::state::status::of_group;
 use crate::state::{Codecs, Replicated, TypeStatus, wire};
 use crate::state::{reads, troubles};
@@ -46,6 +48,7 @@ pub struct Shards {
     /// Unless a host sets it, all groups are home groups.
     home_groups: Arc<OnceLock<u32>>,
     extensions: Arc<Extensions>,
+    pub(crate) types: Arc<TypesExtension>,
     cooling: Option<Arc<Cooling>>,
     pub(crate) policies: Arc<Published>,
     occupancy: Arc<Occupancy>,
@@ -53,9 +56,18 @@ pub struct Shards {
 }
 
 impl Shards {
-    pub(crate) fn new(extensions: Arc<Extensions>, cooling: Option<Arc<Cooling>>) -> Self {
+    pub(crate) fn new(
+        extensions: Arc<Extensions>,
+        types: Arc<TypesExtension>,
+        cooling: Option<Arc<Cooling>>,
+    ) -> Self {
         let (worlds, home_groups, policies, occupancy, accountant) = Default::default();
-        Self { worlds, home_groups, extensions, cooling, policies, occupancy, accountant }
+        Self { worlds, home_groups, extensions, types, cooling, policies, occupancy, accountant }
+    }
+
+    /// Returns the replicated types of this program.
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.types.0
     }
 
     /// Calls `read` with a consistent view of one shard. Returns `None` if the shard was never
@@ -117,7 +129,7 @@ impl Shards {
             let (extension, kind, body) = self.extensions.of_op(query)?;
             let mut answer = Vec::new();
             envelope::begin_answer(&mut answer);
-            let types = (&self.extensions.types.0, &*world.types);
+            let types = (self.registry(), world.types());
             let answered = catching(|| match reads::reads_value(query) {
                 true => {
                     reads::answer(types, (kind, body), position, is_compared, view, &mut answer)
@@ -134,11 +146,10 @@ impl Shards {
     /// Answers the query [`OUTBOXES`](wire::OUTBOXES).
     fn outboxes(&self, body: &[u8]) -> Result<Vec<ShardKey>, Refusal> {
         let (name, after): (_, Option<ShardKey>) = envelope::decode_body(body)?;
-        let wanted =
-            (self.extensions.types.0.get(name).map_err(Refusal::malformed)?.name, after.as_ref());
+        let wanted = (self.registry().get(name).map_err(Refusal::malformed)?.name, after.as_ref());
         let mut found = Vec::new();
         for (world, _) in self.worlds_with_hold().filter(|(_, is_held)| !is_held) {
-            world.types.list_outboxes(wanted, PAGE_KEYS_MAX, &mut found);
+            world.types().list_outboxes(wanted, PAGE_KEYS_MAX, &mut found);
         }
         found.sort_unstable();
         found.truncate(PAGE_KEYS_MAX);
@@ -150,9 +161,9 @@ impl Shards {
         let worlds = self.worlds();
         // A group that was added after a restore is in its first timeline, so it does not look
         // restored. Group 0 does, so its hold applies to all groups.
-        let is_copy = worlds.first().is_some_and(|first| first.types.holds_effects());
+        let is_copy = worlds.first().is_some_and(|first| first.types().holds_effects());
         worlds.into_iter().map(move |world| {
-            let is_held = is_copy || world.types.holds_effects();
+            let is_held = is_copy || world.types().holds_effects();
             (world, is_held)
         })
     }
@@ -231,8 +242,8 @@ impl Shards {
             read.take().expect("only one of the calls is made")(value)
         };
         let found = world.read(shard, |view| Some(call(view.state.values.get(T::NAME)?)))?;
-        Ok(found.flatten().unwrap_or_else(|| match self.extensions.types.0.get(T::NAME) {
-            Ok(own) => call(&*own.create(&world.types)),
+        Ok(found.flatten().unwrap_or_else(|| match self.registry().get(T::NAME) {
+            Ok(own) => call(&*own.create(world.types())),
             Err(_) => call(&T::default()),
         }))
     }
@@ -240,7 +251,7 @@ impl Shards {
     /// Returns a message for each value that keeps this node from storing checkpoints.
     #[doc(hidden)]
     pub fn unstorable_values(&self) -> Vec<String> {
-        let of_world = |world: &Arc<World>| world.types.unstorable().clone().into_values();
+        let of_world = |world: &Arc<World>| world.types().unstorable().clone().into_values();
         self.worlds().iter().flat_map(of_world).collect()
     }
 
@@ -249,21 +260,21 @@ impl Shards {
     pub fn oversized_values(&self) -> Option<String> {
         (0..).map(GroupId::new).zip(self.worlds()).find_map(|(group, world)| {
             let room = world.bytes_max().saturating_sub(world.bytes());
-            troubles::oversized((group, &world.types), &self.policies.of(group), room)
+            troubles::oversized((group, world.types()), &self.policies.of(group), room)
         })
     }
 
     /// Describes a part of a type whose encoding the nodes cannot rely on.
     #[doc(hidden)]
     pub fn unstable_encoding(&self) -> Option<String> {
-        self.worlds().iter().find_map(|world| world.types.unstable.get().cloned())
+        self.worlds().iter().find_map(|world| world.types().unstable.get().cloned())
     }
 
     /// Describes the fields of a restored checkpoint, or of a command, that this program drops.
     pub fn dropped_fields(&self) -> Option<String> {
         self.worlds().iter().find_map(|world| {
-            let stored = world.types.dropped.get().map(|it| &it.description);
-            let both = stored.into_iter().chain(world.types.ignored.get());
+            let stored = world.types().dropped.get().map(|it| &it.description);
+            let both = stored.into_iter().chain(world.types().ignored.get());
             both.cloned().reduce(|all, next| all + "; " + &next)
         })
     }
@@ -272,7 +283,7 @@ impl Shards {
     #[doc(hidden)]
     pub fn waiting_effects(&self) -> Option<String> {
         self.worlds_with_hold()
-            .find_map(|(world, is_held)| troubles::waiting_effects(&world.types, is_held))
+            .find_map(|(world, is_held)| troubles::waiting_effects(world.types(), is_held))
     }
 
     /// Returns whether these are the [guards](crate::Guards) of a database.
@@ -284,13 +295,13 @@ impl Shards {
     /// Returns whether `T` is the type that is registered under its name.
     #[doc(hidden)]
     pub fn is_registered<T: Replicated>(&self) -> bool {
-        self.extensions.types.0.get(T::NAME).is_ok_and(|own| own.id == TypeId::of::<T>())
+        self.registry().get(T::NAME).is_ok_and(|own| own.id == TypeId::of::<T>())
     }
 
     /// Returns the codecs of a registered type.
     #[doc(hidden)]
     pub fn codecs(&self, name: &str) -> Option<&Codecs> {
-        self.extensions.types.0.get(name).ok().map(|own| &own.codecs)
+        self.registry().get(name).ok().map(|own| &own.codecs)
     }
 
     /// Returns the status of each [replicated type](crate::state) in each group, as applied on this
@@ -305,7 +316,7 @@ impl Shards {
     pub fn types_of(&self, group: GroupId) -> Vec<TypeStatus> {
         let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
         let of_world = |world: &Arc<World>| {
-            of_group(group, &world.types, &self.extensions.types.0, self.guards_database())
+            of_group(group, world.types(), self.registry(), self.guards_database())
         };
         worlds.get(group.number() as usize).map(of_world).unwrap_or_default()
     }

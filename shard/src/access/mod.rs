@@ -32,6 +32,7 @@ mod state;
 mod subscriber;
 mod wire;
 
+pub use crate::extension::permission::Permission;
 pub use caller::Caller;
 pub use client::Access;
 pub use denial::{Denial, DenialKind};
@@ -43,7 +44,7 @@ pub use policy_error::PolicyError;
 pub use principal::{EVERYONE, ROOT};
 pub use principal_key::PrincipalKey;
 pub(crate) use published::Published;
-pub use right::{Permission, Right};
+pub use right::Right;
 pub use signatures::Verifier;
 pub(crate) use sizes::{SizeLimits, Totals, footprint};
 pub(crate) use state::{AccessState, Admission};

@@ -10,8 +10,9 @@ use super::limit::{Limit, StoredLimit};
 use super::pattern::Pattern;
 use super::policy_error::PolicyError;
 use super::principal::{self, EVERYONE, ROOT};
-use super::right::{Permission, Right};
+use super::right::Right;
 use crate::envelope;
+use crate::extension::permission::Permission;
 
 /// Maximum size of an encoded policy. The largest change carries two policies in one frame.
 pub const POLICY_BYTES_MAX: usize = 384 << 10;

@@ -1,4 +1,4 @@
-//! The rights that rules grant, and the permissions that operations need.
+//! The rights that rules grant.
 
 use std::fmt;
 use std::str::FromStr;
@@ -68,18 +68,4 @@ impl FromStr for Right {
             PolicyError(format!("unknown right {text:?}; the rights are read, write, watch, admin"))
         })
     }
-}
-
-/// The rights that an operation needs; see [`Extension::permission`](crate::Extension::permission).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Permission {
-    /// [`Right::Write`] on the namespace. The reply must not reveal stored values.
-    Write,
-    /// [`Right::Write`] and [`Right::Read`] on the namespace.
-    ReadWrite,
-    /// [`Right::Admin`] on the namespace.
-    Admin,
-    /// [`Right::Admin`] on all namespaces, because the operation affects more than its own.
-    ClusterAdmin,
 }

@@ -16,35 +16,47 @@ use crate::extension::extensions::Extensions;
 use crate::group::core::Core;
 use crate::group::world::World;
 use crate::shard::Shard;
+use crate::state::checkpoint::TypesState;
 use crate::state::loader::ValueLoader;
+use crate::state::registry::Registry;
+
+/// The parts of a machine that a checkpoint replaces.
+pub(crate) struct Restored {
+    pub(crate) core: Core,
+    pub(crate) world: World,
+    pub(crate) access: AccessState,
+    pub(crate) types: TypesState,
+}
 
 /// Rebuilds the state from a checkpoint, validating all data before relying on it.
 pub(crate) fn restore(
     reader: &mut dyn CheckpointReader,
     limits: Limits,
-    extensions: &Extensions,
+    (extensions, registry): (&Extensions, &Registry),
     cooling: Option<GroupCooling>,
-) -> Result<(Core, World), RestoreError> {
+) -> Result<Restored, RestoreError> {
     let mut restoring = RestoringMachine {
         extensions,
         cooling,
         has_format: false,
         floor: 0,
         core: Core::new(limits),
+        access: AccessState::default(),
         deadlines: Vec::new(),
         shards: Vec::new(),
         current: None,
-        values: ValueLoader::new(&extensions.types.0),
+        values: ValueLoader::new(registry),
     };
     reader.visit_pairs(&mut |key, value| restoring.pair(key, value))?;
     restoring.finish_shard()?;
-    let RestoringMachine { mut core, deadlines, shards, cooling, floor, values, .. } = restoring;
-    core.types = values.finish(&shards)?;
+    let RestoringMachine { mut core, access, deadlines, shards, cooling, floor, values, .. } =
+        restoring;
+    let types = values.finish(&shards)?;
     core.deadlines = BTreeSet::from_iter(deadlines);
     core.histories = Histories::restored(&shards);
-    let world = World::restored(&shards, cooling, &core.types.group);
+    let world = World::restored(&shards, cooling, Arc::clone(&types.group) as _);
     world.raise_floor(floor);
-    Ok((core, world))
+    Ok(Restored { core, world, access, types })
 }
 
 /// A machine being restored. Its indexes are built at the end, which is faster than item by item.
@@ -54,6 +66,7 @@ struct RestoringMachine<'a> {
     has_format: bool,
     floor: u64,
     core: Core,
+    access: AccessState,
     deadlines: Vec<Deadline>,
     /// The complete shards, in order.
     shards: Vec<Arc<Shard>>,
@@ -95,7 +108,7 @@ impl RestoringMachine<'_> {
                 self.finish_shard()?;
                 self.values.pair(&self.shards, (&shard, name), (key, value))?;
             }
-            CheckpointKey::Access => self.core.access = AccessState::restore(value)?,
+            CheckpointKey::Access => self.access = AccessState::restore(value)?,
             CheckpointKey::StateLimit => {
                 self.core.limits.state_bytes_max = number("state limit", value, u64::MAX)?;
             }

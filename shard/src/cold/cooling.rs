@@ -15,8 +15,8 @@ use crate::cold::status::ColdStatus;
 use crate::cold::store::{Record, Store};
 use crate::cold::stub::Stub;
 use crate::extension::extensions::Extensions;
+use crate::rows::table::VALUE_TABLE;
 use crate::shard::{Shard, ShardView, State};
-use crate::state::row as value_row;
 
 /// A sweep leaves `1 / HEADROOM_PART` of the memory limit free for the loads until the next one.
 const HEADROOM_PART: u64 = 8;
@@ -222,7 +222,7 @@ impl GroupCooling {
     fn is_small(&self, state: &State) -> bool {
         // The values of replicated types have no place in the file.
         state.bytes <= self.node.limits.namespace_bytes_max
-            && ShardView { state }.is_empty(value_row::TABLE)
+            && ShardView { state }.is_empty(VALUE_TABLE)
     }
 
     fn warm(&self) -> MutexGuard<'_, Vec<Weak<Shard>>> {

@@ -4,13 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::access::Permission;
 use crate::checkpoint::layout::TABLE_MAX;
 use crate::idempotency::replies::Replies;
-use crate::moves::step::is_step;
 use crate::revisions::jumps::JumpClock;
 use crate::rules::RuleBook;
-use crate::state::extension::TypesExtension;
 use crate::{Extension, KINDS_FREE_FROM, Refusal, TABLES_FREE_FROM, envelope};
 
 /// The registered extensions, looked up by operation kind or table number.
@@ -18,7 +15,6 @@ use crate::{Extension, KINDS_FREE_FROM, Refusal, TABLES_FREE_FROM, envelope};
 pub(crate) struct Extensions {
     list: Vec<Arc<dyn Extension>>,
     pub(crate) rules: RuleBook,
-    pub(crate) types: TypesExtension,
     /// The name of the database, if the machine only holds its [guards](crate::Guards).
     pub(crate) database: Option<&'static str>,
     pub(crate) jump_clock: Arc<JumpClock>,
@@ -55,15 +51,18 @@ impl Extensions {
                 assert!(shared.is_none(), "{} and {} share a table", one.name(), other.name());
             }
         }
-        let (types, jump_clock, may_be_slow) = Default::default();
-        Self { list, rules, types, database: None, jump_clock, may_be_slow }
+        let (jump_clock, may_be_slow) = Default::default();
+        Self { list, rules, database: None, jump_clock, may_be_slow }
     }
 
-    /// Returns the machine's name: the joined names of its required extensions and its types.
-    pub(crate) fn names(&self) -> String {
-        let required = self.list.iter().filter(|extension| !extension.is_optional());
-        let names = required.map(|extension| extension.name().to_owned());
-        names.chain(self.types.0.components()).collect::<Vec<_>>().join("+")
+    /// Adds the extension of replicated types, whose name is not among the [`BUILT_IN`] ones.
+    pub(crate) fn add_types(&mut self, types: Arc<dyn Extension>) {
+        self.list.push(types);
+    }
+
+    /// Returns the names of the extensions that a data directory records.
+    pub(crate) fn required_names(&self) -> impl Iterator<Item = String> {
+        self.all().filter(|it| !it.is_optional()).map(|it| it.name().to_owned())
     }
 
     /// Returns the extension that handles an operation, with the operation's kind and body.
@@ -74,15 +73,6 @@ impl Extensions {
         let (kind, body) = envelope::open_op(payload)?;
         let extension = self.all().find(|extension| extension.kinds().contains(&kind));
         Ok((extension.ok_or(Refusal::UnknownKind { kind })?, kind, body))
-    }
-
-    /// Returns the rights that an operation needs.
-    pub(crate) fn permission(&self, operation: &[u8]) -> Permission {
-        match self.of_op(operation) {
-            Ok((extension, kind, body)) => extension.permission(kind, body),
-            Err(_) if is_step(operation) => Permission::ClusterAdmin,
-            Err(_) => Permission::ReadWrite,
-        }
     }
 
     pub(crate) fn is_renewal(&self, operation: &[u8]) -> bool {
@@ -112,7 +102,7 @@ impl Extensions {
     }
 
     fn all(&self) -> impl Iterator<Item = &dyn Extension> {
-        self.list.iter().map(AsRef::as_ref).chain([&self.types as &dyn Extension])
+        self.list.iter().map(AsRef::as_ref)
     }
 }
 

@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::Limits;
-use crate::access::AccessState;
 use crate::changes::histories::Histories;
 use crate::changes::retention::Retention;
 use crate::changes::{Write, Written};
 use crate::checkpoint::journal::Journal;
 use crate::extension::deadline::Deadline;
-use crate::state::checkpoint::TypesState;
 
 /// State that spans all shards of a machine, owned by the apply thread.
 #[derive(Debug)]
@@ -17,8 +15,6 @@ pub(crate) struct Core {
     pub(crate) limits: Limits,
     /// The group's protocol version at the current batch.
     pub(crate) protocol: u8,
-    pub(crate) access: AccessState,
-    pub(crate) types: TypesState,
     pub(crate) journal: Journal,
     pub(crate) deadlines: BTreeSet<Deadline>,
     /// Total bytes charged for all shards.
@@ -46,8 +42,6 @@ impl Core {
         Self {
             limits,
             protocol: 1,
-            access: AccessState::default(),
-            types: TypesState::new(),
             journal: Journal::new(),
             deadlines: BTreeSet::new(),
             bytes: 0,

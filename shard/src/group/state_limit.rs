@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use quorate_replicator::GroupId;
 
-use crate::access::Permission;
+use crate::extension::permission::Permission;
 use crate::{Extension, Refusal, ShardContext, Table, envelope};
 
 /// A group's state size and limit.

@@ -1,5 +1,6 @@
 //! The shards of one group, by name.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +17,6 @@ use crate::cold::cooling::GroupCooling;
 use crate::group::group_query::LastBatch;
 use crate::routing::placements::Placements;
 use crate::shard::{Shard, ShardView, State};
-use crate::state::catalog::GroupTypes;
 
 /// The least that the load of a cold shard counts for, because each one waits for the disk.
 const LOAD_BYTES_MIN: u64 = 1 << 20;
@@ -33,7 +33,8 @@ pub(crate) struct World {
     floor: AtomicU64,
     pub(crate) waiters: Waiters,
     pub(crate) placements: Placements,
-    pub(crate) types: Arc<GroupTypes>,
+    /// What readers need to know about the group's replicated types. Only `state` looks inside.
+    pub(crate) types: Arc<dyn Any + Send + Sync>,
     pub(crate) read_gate: Arc<ReadGate>,
     pub(crate) last_batch: LastBatch,
     /// The position at the end of the last batch. It is tracked only in a machine with replicated
@@ -44,7 +45,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(cooling: Option<GroupCooling>, types: &Arc<GroupTypes>) -> Self {
+    pub(crate) fn new(cooling: Option<GroupCooling>, types: Arc<dyn Any + Send + Sync>) -> Self {
         Self {
             shards: DashMap::default(),
             names: RwLock::new(BTreeSet::new()),
@@ -53,7 +54,7 @@ impl World {
             floor: AtomicU64::new(0),
             waiters: Waiters::default(),
             placements: Placements::default(),
-            types: Arc::clone(types),
+            types,
             read_gate: Arc::default(),
             last_batch: LastBatch::new(),
             position: Mutex::new(Some(Position::origin(GroupId::new(0)))),
@@ -65,7 +66,7 @@ impl World {
     pub(crate) fn restored(
         shards: &[Arc<Shard>],
         cooling: Option<GroupCooling>,
-        types: &Arc<GroupTypes>,
+        types: Arc<dyn Any + Send + Sync>,
     ) -> Self {
         let by_name = DashMap::with_capacity_and_hasher(shards.len(), RandomState::default());
         let placements = Placements::default();

@@ -15,8 +15,8 @@ use quorate_replicator::Position;
 use serde_bytes::Bytes as ByteString;
 
 use super::wire::{KIND, Keyed};
-use crate::access::Permission;
 use crate::envelope::{self, REPEATED, VERSION};
+use crate::extension::permission::Permission;
 use crate::{Extension, Refusal, ShardContext, Table};
 
 /// Stored in the data directory; must not change.

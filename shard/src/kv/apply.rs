@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_replicator::LogTime;
 use quorate_replicator::planted;
 
-use crate::access::Permission;
+use crate::extension::permission::Permission;
 use crate::kv::op::{Compare, Condition, Op, Transaction, TransactionOp, check_key};
 use crate::kv::reply::{self, StepResult};
 use crate::kv::row::KvRow;

@@ -87,28 +87,24 @@ impl Guards {
     }
 
     fn own(&self) -> &Type {
-        self.machine.extensions.types.0.iter().next().expect("one type is registered")
+        self.machine.shards.registry().iter().next().expect("one type is registered")
     }
 
     /// Returns the version under which a command runs, or `None` if the group has activated none.
     fn version(&self, command: &[u8]) -> Result<Option<u32>, String> {
-        self.machine.core.types.group.version_if_active(self.own().name, command)
+        self.machine.types.group.version_if_active(self.own().name, command)
     }
 
     /// As [`StateMachine::knows`]. The caller checks that a command can be decoded.
     pub fn knows(&self, frame: &Frame) -> Result<(), String> {
         let Ok(Some(command)) = self.command_in(frame) else { return self.machine.knows(frame) };
-        crate::state::hidden_fields::check(self.own(), &self.machine.core.types, command)
+        crate::state::hidden_fields::check(self.own(), &self.machine.types, command)
     }
 
     /// As [`StateMachine::validate`].
     pub fn validate(&self, frame: &Frame) -> Result<(), String> {
         let Ok(Some(command)) = self.command_in(frame) else { return self.machine.validate(frame) };
-        self.machine
-            .core
-            .access
-            .authorize(frame, |_| Permission::Write)
-            .map_err(|it| it.message)?;
+        self.machine.access.authorize(frame, |_| Permission::Write).map_err(|it| it.message)?;
         self.version(command).map(drop)
     }
 
@@ -127,7 +123,7 @@ impl Guards {
                 "{NOT_ACTIVE}not all members have announced the database's version"
             ));
         }
-        admission::check_command(own, &self.machine.core.types.group, command, protocol)
+        admission::check_command(own, &self.machine.types.group, command, protocol)
     }
 
     /// Applies a batch, and passes its commands to `run`.
@@ -158,7 +154,7 @@ impl Guards {
         let version = self.version(command).ok().flatten().unwrap_or(1);
         // Ignore the batch's protocol version: every program that accepts a command with an
         // idempotency key also supports such keys.
-        let admission = self.machine.core.access.admit(frame, now, u8::MAX, |_| false);
+        let admission = self.machine.access.admit(frame, now, u8::MAX, |_| false);
         let admission = admission.expect("the policy of a database has no rates");
         let context = Context::new(frame.shard.clone(), position, now).with_version(version);
         let context = admission.principal.into_iter().fold(context, Context::with_principal);
@@ -169,11 +165,12 @@ impl Guards {
         let (shard, is_new) = self.machine.shard(&frame.shard);
         let mut locked = self.machine.world.write(&shard);
         let (from, state) = (locked.revision + 1, &mut *locked);
-        let ShardMachine { core, extensions, answer, .. } = &mut self.machine;
-        let (registry, limits) = (&extensions.types.0, SizeLimits::default());
+        let ShardMachine { core, types, shards, answer, .. } = &mut self.machine;
+        let (registry, limits) = (shards.registry(), SizeLimits::default());
         let mut operation = TypeOperation {
             registry,
             core,
+            types,
             shard: &shard,
             state,
             outcomes,
@@ -182,7 +179,7 @@ impl Guards {
             now,
             position,
         };
-        let applied: Result<_, Refusal> = operation.run(None, false, answer.begin(), |_| {
+        let applied: Result<_, Refusal> = operation.run(None, false, answer.begin(), |_, _| {
             Ok(Some(run(item, command, &context)).filter(|reply| !reply.is_empty()))
         });
         let has_run = applied == Ok(true);

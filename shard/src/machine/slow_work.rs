@@ -83,7 +83,7 @@ impl ShardMachine {
     #[inline]
     pub(super) fn start_work(&self) -> Option<Start> {
         let has_tenants =
-            self.shards.accountant.get().is_some() && self.core.access.policy().is_enforced();
+            self.shards.accountant.get().is_some() && self.access.policy().is_enforced();
         has_tenants.then(|| Start(Instant::now(), self.core.removals))
     }
 
@@ -105,7 +105,7 @@ impl ShardMachine {
             self.shards.occupancy().has(&frame.shard) && next.0 - began > HOLD_UP_FREE;
         if (next.1 < removals || reply_bytes > REPLY_BYTES_FREE || has_held_up)
             && let Some(principal) = principal
-            && !self.core.access.policy().allows_all(principal, Right::Admin)
+            && !self.access.policy().allows_all(principal, Right::Admin)
         {
             accountant.charge(principal, next.0 - began + REPLY_BYTE_TIME * reply_bytes as u32);
         }

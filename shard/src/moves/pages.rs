@@ -14,9 +14,9 @@ use crate::limits::KEY_BYTES_MAX;
 use crate::revisions::jumps::{JUMPS_FROM_PROTOCOL, Jumps};
 use crate::routing::placement::Placement;
 use crate::rows::row::{HEADER_BYTES, Row};
+use crate::rows::table::VALUE_TABLE;
 use crate::rules::rules_version;
 use crate::shard::{State, row_cost};
-use crate::state::row as value_row;
 
 /// The highest counter or time in a page. No valid one is close to overflowing.
 const NUMBER_MAX: u64 = u64::MAX / 4;
@@ -138,7 +138,7 @@ pub(super) fn check(
 }
 
 fn row(table: u8, key: &[u8], stored: &[u8], extensions: &Extensions) -> Result<Row, Refusal> {
-    require(table != value_row::TABLE)?;
+    require(table != VALUE_TABLE)?;
     let extension = extensions.of_table(table).ok_or_else(invalid)?;
     let bytes = stored.get(HEADER_BYTES..).ok_or_else(invalid)?;
     require(extension.check_row(table, key, bytes).is_ok())?;

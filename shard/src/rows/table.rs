@@ -1,7 +1,10 @@
-//! The tables in which an extension keeps its rows.
+//! The tables in which an extension keeps its rows. Their numbers are stored, and must not change.
 
 /// The table of the [KV](crate::kv).
 pub(crate) const KV_TABLE: u8 = 1;
+
+/// The table with a row for each value of a [replicated type](crate::state).
+pub(crate) const VALUE_TABLE: u8 = 4;
 
 /// A table of an extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

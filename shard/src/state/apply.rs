@@ -10,6 +10,7 @@ use quorate_replicator::{LogTime, Outcomes, Position};
 use serde_bytes::Bytes as ByteString;
 
 use super::catalog::{Definition, MARKED_FROM_PROTOCOL};
+use super::checkpoint::TypesState;
 use super::context::Context;
 use super::registry::{Registry, is_name};
 use super::row::{TABLE, TABLES};
@@ -31,6 +32,7 @@ use crate::{Refusal, ShardContext};
 pub(crate) struct TypeOperation<'a> {
     pub(crate) registry: &'a Registry,
     pub(crate) core: &'a mut Core,
+    pub(crate) types: &'a mut TypesState,
     pub(crate) shard: &'a Arc<Shard>,
     pub(crate) state: &'a mut State,
     pub(crate) outcomes: &'a mut Outcomes,
@@ -77,7 +79,7 @@ impl<'a> TypeOperation<'a> {
                     return Err(Refusal::malformed("it has an invalid name of a type"));
                 }
                 let types = types.0.into_iter().collect();
-                self.core.types.group.catalog().announce(node, &members.0, types);
+                self.types.group.catalog().announce(node, &members.0, types);
                 self.changed_catalog(body, answer)
             }
             ACTIVATE => {
@@ -89,13 +91,13 @@ impl<'a> TypeOperation<'a> {
                 if definition.version == 0 {
                     return Err(Refusal::malformed("versions begin with 1"));
                 }
-                self.core.types.group.catalog().activate(name, definition);
+                self.types.group.catalog().activate(name, definition);
                 self.changed_catalog(body, answer)
             }
             _ if self.core.protocol < MARKED_FROM_PROTOCOL => Err(Refusal::UnknownKind { kind }),
             ANNOUNCE_SHAPES => {
                 let (node, shapes): ShapeAnnouncement = decode_body(body)?;
-                let mut catalog = self.core.types.group.catalog();
+                let mut catalog = self.types.group.catalog();
                 if let Some(types) = catalog.announced.get(&node) {
                     let shapes =
                         shapes.0.into_iter().filter(|it| types.contains_key(&it.0)).collect();
@@ -110,7 +112,7 @@ impl<'a> TypeOperation<'a> {
                 // other nodes.
                 let checked = self.registry.check(name, &definition, Some(&shape), true);
                 checked.unwrap_or_else(|problem| panic!("{problem}"));
-                self.core.types.defined.push((name.into(), definition, shape));
+                self.types.defined.push((name.into(), definition, shape));
                 self.changed_catalog(body, answer)
             }
             EFFECTS_DONE => self.effects_done(body, answer),
@@ -119,7 +121,7 @@ impl<'a> TypeOperation<'a> {
             }
             RELEASE_EFFECTS => {
                 decode_body::<()>(body)?;
-                write_body(answer, &self.core.types.group.release_effects());
+                write_body(answer, &self.types.group.release_effects());
                 Ok(())
             }
             _ => Err(Refusal::UnknownKind { kind }),
@@ -140,7 +142,7 @@ impl<'a> TypeOperation<'a> {
         effect: Option<EffectId>,
         answer: &mut Vec<u8>,
     ) -> Result<bool, Refusal> {
-        let version = self.core.types.group.catalog().version_for(name, command);
+        let version = self.types.group.catalog().version_for(name, command);
         let version = version.map_err(|detail| Refusal::Other { code: COMMAND, detail })?;
         let own = self.registry.get(name).expect("`knows` has decoded the command");
         let (namespace, now) = (self.shard.key().clone(), self.state.time(self.now));
@@ -151,16 +153,21 @@ impl<'a> TypeOperation<'a> {
         let is_new = self.state.values.get(own.name).is_none();
         let value = (self.shard.key().clone(), own.name);
         let task = effect.map_or(Task::Command(self.position.slot), Task::Completion);
-        self.core.types.recent.add(self.position.index, own.name, Some(command));
-        let runs = self.core.types.steps.begin(task, value);
-        let applied = self.run(Some((own.name, &circumstances)), is_new, answer, |context| {
-            match effect {
-                Some(last) => outbox::make_way(name, last, &circumstances, context),
-                None => outbox::check_room(name, context)?,
-            }
-            if runs { change::command(own, command, &circumstances, context) } else { Ok(None) }
-        });
-        self.core.types.steps.end();
+        self.types.recent.add(self.position.index, own.name, Some(command));
+        let runs = self.types.steps.begin(task, value);
+        let applied =
+            self.run(Some((own.name, &circumstances)), is_new, answer, |types, context| {
+                match effect {
+                    Some(last) => outbox::make_way(name, last, &circumstances, context),
+                    None => outbox::check_room(name, context)?,
+                }
+                if runs {
+                    change::command(own, command, &circumstances, types, context)
+                } else {
+                    Ok(None)
+                }
+            });
+        self.types.steps.end();
         applied.map(|was_called| was_called && runs)
     }
 
@@ -172,16 +179,16 @@ impl<'a> TypeOperation<'a> {
         value: Option<(&'static str, &Context)>,
         is_new: bool,
         answer: &mut Vec<u8>,
-        command: impl FnOnce(&mut ShardContext<'_>) -> Result<Option<Vec<u8>>, Refusal>,
+        command: impl FnOnce(&mut TypesState, &mut ShardContext<'_>) -> Result<Option<Vec<u8>>, Refusal>,
     ) -> Result<bool, Refusal> {
         let (once, limits) = (self.once(), std::mem::take(&mut self.limits));
         if is_new || once.is_some() {
             self.check_room(value.map(|(name, _)| name), &limits)?;
         }
         let (mut too_long_to_keep, mut has_run) = (None, false);
-        let run = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
+        let run = |types: &mut _, context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
             context.set_stored_bytes_max(limits.stored_bytes_max(context.stored_bytes()));
-            let reply = command(context)?;
+            let reply = command(types, context)?;
             has_run = true;
             match reply.filter(|reply| context.charge_reply(reply.len()).is_ok()) {
                 Some(reply) if once.is_some() && reply.len() > REPLY_KEPT_BYTES_MAX => {
@@ -192,11 +199,14 @@ impl<'a> TypeOperation<'a> {
             }
             Ok(())
         };
-        self.transact(|context| {
-            run_once(once, context, answer, run)?;
+        let Self { core, types, shard, state, now, outcomes, .. } = self;
+        transact(core, shard, state, TABLES, *now, outcomes, |context| {
+            run_once(once, context, answer, |context, answer| run(types, context, answer))?;
             // Store the effects last. They could otherwise use up the room that `check_room` has
             // found for the other rows.
-            value.into_iter().for_each(|(name, step)| outbox::store(name, step, context));
+            value
+                .into_iter()
+                .for_each(|(name, step)| outbox::store(name, step, &types.group, context));
             Ok(())
         })?;
         if let Some(reply) = too_long_to_keep {
@@ -256,7 +266,7 @@ impl<'a> TypeOperation<'a> {
     fn list_outbox(&self, name: &str) {
         let own = self.registry.get(name).expect("an effect has a registered type");
         let view = ShardView { state: self.state };
-        outbox::list(&self.core.types.group, own.name, self.shard.key(), view);
+        outbox::list(&self.types.group, own.name, self.shard.key(), view);
     }
 
     fn remove(mut self, name: &str, answer: &mut Vec<u8>) -> Result<(), Refusal> {
@@ -277,7 +287,7 @@ impl<'a> TypeOperation<'a> {
         if existed {
             let own = self.registry.get(name).expect("a value has a registered type");
             self.state.values.remove(name);
-            self.core.types.removed(self.shard, own.name);
+            self.types.removed(self.shard, own.name);
         }
         Ok(())
     }

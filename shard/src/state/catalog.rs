@@ -16,6 +16,7 @@ use super::encoding::unstable::Unstable;
 use super::schema::Schema;
 use super::variants;
 use crate::envelope;
+use crate::group::world::World;
 
 /// The protocol version from which a group has the marked encoding, shapes and migrations.
 pub const MARKED_FROM_PROTOCOL: u8 = 5;
@@ -204,6 +205,12 @@ pub(crate) struct GroupTypes {
 
 /// The outboxes that have effects, each with when this node last saw it advance.
 pub(super) type Outboxes = BTreeMap<(&'static str, ShardKey), Instant>;
+
+impl World {
+    pub(crate) fn types(&self) -> &GroupTypes {
+        self.types.downcast_ref().expect("the machine has created the world with these")
+    }
+}
 
 impl GroupTypes {
     pub(super) fn catalog(&self) -> MutexGuard<'_, Catalog> {

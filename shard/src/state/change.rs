@@ -3,6 +3,7 @@
 use quorate_replicator::{LogTime, Position};
 
 use super::catalog::MARKED_FROM_PROTOCOL;
+use super::checkpoint::TypesState;
 use super::context::Context;
 use super::encoding::Encoding;
 use super::outbox;
@@ -22,28 +23,29 @@ pub(super) fn command(
     own: &Type,
     command: &[u8],
     circumstances: &Context,
+    types: &mut TypesState,
     context: &mut ShardContext<'_>,
 ) -> Result<Option<Vec<u8>>, Refusal> {
     // This text is hashed into the history and must not change.
     let malformed = |_| Refusal::malformed("it is not a command of its type");
-    let (core, _, state) = context.parts();
+    let (_, _, state) = context.parts();
     let reply = match state.values.get_mut(own.name.as_bytes()) {
         Some(held) => held.value.apply_encoded(command, circumstances).map_err(malformed)?,
         None => {
-            let mut value = own.create(&core.types.group);
+            let mut value = own.create(&types.group);
             let reply = value.apply_encoded(command, circumstances).map_err(malformed)?;
             state.values.insert(own.name, value, Encoding::Plain);
-            core.types.group.with_usage(own.name, |usage| usage.values += 1);
+            types.group.with_usage(own.name, |usage| usage.values += 1);
             reply
         }
     };
-    reply.iter().for_each(|reply| own.sample_reply(reply, &core.types.group));
-    changed(own.name.as_bytes(), |deadline| deadline, context);
+    reply.iter().for_each(|reply| own.sample_reply(reply, &types.group));
+    changed(own.name.as_bytes(), |deadline| deadline, types, context);
     Ok(reply)
 }
 
-/// Lets the value of the type `name` handle its deadline.
-pub(super) fn deadline(key: &[u8], context: &mut ShardContext<'_>) {
+/// Lets the value whose row has `key` handle its deadline.
+pub(crate) fn deadline(key: &[u8], types: &mut TypesState, context: &mut ShardContext<'_>) {
     let now = context.log_time();
     let name = context.parts().2.values.get_mut(key).expect("a row stands for a value").name;
     if outbox::check_room(name, context).is_err() {
@@ -52,18 +54,23 @@ pub(super) fn deadline(key: &[u8], context: &mut ShardContext<'_>) {
     }
     let (core, shard, state) = context.parts();
     let held = state.values.get_mut(key).expect("it was just found");
-    if !core.types.steps.begin(Task::Deadline, (shard.key().clone(), name)) {
+    if !types.steps.begin(Task::Deadline, (shard.key().clone(), name)) {
         // The next command of the value sets its deadline again.
         return write_row(name, None, context).expect("the row does not grow");
     }
-    let version = core.types.group.catalog().active[name].version;
-    let circumstances = Context::new(shard.key().clone(), core.types.before_batch, now);
+    let version = types.group.catalog().active[name].version;
+    let circumstances = Context::new(shard.key().clone(), types.before_batch, now);
     let circumstances = circumstances.with_version(version).of_type(name, core.protocol);
-    core.types.recent.add(core.types.before_batch.index + 1, name, None);
+    types.recent.add(types.before_batch.index + 1, name, None);
     held.value.handle_deadline(&circumstances);
-    changed(key, |next| if next > now { next } else { now.plus_ms(DEADLINE_PAUSE_MS) }, context);
-    outbox::store(name, &circumstances, context);
-    context.parts().0.types.steps.end();
+    changed(
+        key,
+        |next| if next > now { next } else { now.plus_ms(DEADLINE_PAUSE_MS) },
+        types,
+        context,
+    );
+    outbox::store(name, &circumstances, &types.group, context);
+    types.steps.end();
 }
 
 /// Runs the migrations of a value from one version to another.
@@ -71,24 +78,30 @@ pub(super) fn migration(
     name: &'static str,
     (from, to): (u32, u32),
     position: Position,
+    types: &mut TypesState,
     context: &mut ShardContext<'_>,
 ) {
     let now = context.log_time();
     let (core, shard, state) = context.parts();
-    if core.types.steps.begin(Task::Migration, (shard.key().clone(), name)) {
+    if types.steps.begin(Task::Migration, (shard.key().clone(), name)) {
         let held = state.values.get_mut(name.as_bytes()).expect("the namespace has this value");
         let circumstances =
             Context::new(shard.key().clone(), position, now).of_type(name, core.protocol);
-        core.types.recent.add(position.index, name, None);
+        types.recent.add(position.index, name, None);
         held.value.migrate(from, to, circumstances.clone());
-        changed(name.as_bytes(), |deadline| deadline, context);
-        outbox::store(name, &circumstances, context);
-        context.parts().0.types.steps.end();
+        changed(name.as_bytes(), |deadline| deadline, types, context);
+        outbox::store(name, &circumstances, &types.group, context);
+        types.steps.end();
     }
 }
 
 /// Records that a value has changed. `schedule` turns its next deadline into that of its row.
-fn changed(name: &[u8], schedule: impl FnOnce(LogTime) -> LogTime, context: &mut ShardContext<'_>) {
+fn changed(
+    name: &[u8],
+    schedule: impl FnOnce(LogTime) -> LogTime,
+    types: &mut TypesState,
+    context: &mut ShardContext<'_>,
+) {
     let (core, shard, state) = context.parts();
     let held = state.values.get_mut(name).expect("a row stands for a value");
     if core.protocol >= MARKED_FROM_PROTOCOL {
@@ -96,7 +109,7 @@ fn changed(name: &[u8], schedule: impl FnOnce(LogTime) -> LogTime, context: &mut
     }
     if held.changed_in != core.journal.generation() {
         held.changed_in = core.journal.generation();
-        core.types.changed(shard, held.name);
+        types.changed(shard, held.name);
     }
     let (name, deadline) = (held.name, held.value.deadline().map(schedule));
     write_row(name, deadline, context).expect("the row does not grow, or its room was checked");

@@ -10,13 +10,13 @@ use super::wire::{
     self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT,
     EFFECTS_DONE, RELEASE_EFFECTS, REMOVE,
 };
-use super::{change, hidden_fields, old_commands, outbox};
+use super::{hidden_fields, old_commands, outbox};
 use crate::access::Permission;
 use crate::envelope::{self, decode_body, write_body};
 use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
 
-/// Owns the kinds and the table of all types. The machine applies its operations by itself, and
-/// has only the types among its components.
+/// Owns the kinds and the tables of all types. The machine itself applies their operations and
+/// deadlines. A data directory records the names of the types, and not that of this extension.
 #[derive(Debug, Default)]
 pub(crate) struct TypesExtension(pub(crate) Registry);
 
@@ -66,6 +66,10 @@ impl Extension for TypesExtension {
     fn name(&self) -> &'static str {
         // The refusal to remove a namespace has this text, and is hashed.
         "types"
+    }
+
+    fn is_optional(&self) -> bool {
+        true
     }
 
     fn kinds(&self) -> RangeInclusive<u16> {
@@ -153,9 +157,5 @@ impl Extension for TypesExtension {
             true => Err("it is no effect".into()),
             false => Ok(()),
         }
-    }
-
-    fn due(&self, _table: u8, key: &[u8], context: &mut ShardContext<'_>) {
-        change::deadline(key, context);
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use quorate_replicator::{Batch, Outcomes, Position};
 
 use super::change;
+use super::checkpoint::TypesState;
 use super::registry::Registry;
 use super::row::TABLES;
 use crate::extension::transact::transact;
@@ -21,11 +22,15 @@ pub(crate) struct Migration {
 }
 
 /// Activates the defined types, and returns the migrations that must follow, in order.
-pub(crate) fn activate(registry: &Registry, core: &mut Core, world: &World) -> Vec<Migration> {
+pub(crate) fn activate(
+    registry: &Registry,
+    types: &mut TypesState,
+    world: &World,
+) -> Vec<Migration> {
     let mut migrations = Vec::new();
-    for (name, definition, shape) in std::mem::take(&mut core.types.defined) {
+    for (name, definition, shape) in std::mem::take(&mut types.defined) {
         let to = definition.version;
-        let from = core.types.group.catalog().define(&name, definition, shape);
+        let from = types.group.catalog().define(&name, definition, shape);
         let migrating = registry.get(&name).ok().filter(|own| from > 0 && own.migrates(from, to));
         if let Some(name) = migrating.map(|own| own.name) {
             let has_value = |shard: &Arc<Shard>| {
@@ -48,16 +53,16 @@ impl Migration {
     pub(crate) fn apply(
         &self,
         core: &mut Core,
+        types: &mut TypesState,
         state: &mut State,
         batch: &Batch<'_>,
         outcomes: &mut Outcomes,
     ) {
         // Slot `u32::MAX` is taken: it is the position of the next batch's deadlines.
-        let position =
-            Position { index: batch.index, slot: u32::MAX - 1, ..core.types.before_batch };
+        let position = Position { index: batch.index, slot: u32::MAX - 1, ..types.before_batch };
         let migrated =
             transact(core, &self.shard, state, TABLES, batch.log_time, outcomes, |context| {
-                change::migration(self.name, self.versions, position, context);
+                change::migration(self.name, self.versions, position, types, context);
                 Ok(())
             });
         migrated.expect("a migration is never refused");

@@ -14,7 +14,7 @@
 pub(crate) mod admission;
 pub(crate) mod apply;
 pub(crate) mod catalog;
-mod change;
+pub(crate) mod change;
 pub(crate) mod checkpoint;
 mod codecs;
 mod context;

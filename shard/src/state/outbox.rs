@@ -76,7 +76,12 @@ pub(super) fn check_room(name: &str, context: &ShardContext<'_>) -> Result<(), R
 
 /// Stores what a step has emitted.
 #[inline]
-pub(super) fn store(name: &'static str, step: &Context, context: &mut ShardContext<'_>) {
+pub(super) fn store(
+    name: &'static str,
+    step: &Context,
+    types: &GroupTypes,
+    context: &mut ShardContext<'_>,
+) {
     for (number, effect) in (0..).zip(step.take_encoded_effects()) {
         let (core, _, state) = context.parts();
         let placement = state.placement.as_ref().filter(|_| core.protocol >= runner::FROM_PROTOCOL);
@@ -84,15 +89,11 @@ pub(super) fn store(name: &'static str, step: &Context, context: &mut ShardConte
         let key = EffectId::new(step.position(), number).after_moves(moves).key(name);
         context.put_beyond_limits(TABLE, &key, None, &[&effect]).expect("the key is short");
         if number == 0 {
-            let (core, shard, _) = context.parts();
+            let (_, shard, _) = context.parts();
             if let Some(unstable) = step.emitted.unstable() {
-                core.types.group.note_unstable(format_args!("an effect of `{name}`"), &unstable);
+                types.note_unstable(format_args!("an effect of `{name}`"), &unstable);
             }
-            core.types
-                .group
-                .outboxes()
-                .entry((name, shard.key().clone()))
-                .or_insert_with(Instant::now);
+            types.outboxes().entry((name, shard.key().clone())).or_insert_with(Instant::now);
         }
     }
 }

@@ -10,10 +10,9 @@
 
 use crate::limits::DEADLINE_BYTES;
 use crate::rows::row::RowView;
-use crate::rows::table::Table;
+use crate::rows::table::{Table, VALUE_TABLE};
 
-/// Stored in the data directory; must not change.
-pub(crate) const TABLE: u8 = 4;
+pub(crate) const TABLE: u8 = VALUE_TABLE;
 
 /// The table of the [outbox](super::outbox). The number is stored, and must not change.
 pub(super) const OUTBOX: u8 = 11;

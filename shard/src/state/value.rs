@@ -1,7 +1,6 @@
 //! The values of a namespace, whatever their types.
 
 use std::any::Any;
-use std::fmt;
 
 use quorate_replicator::LogTime;
 
@@ -9,6 +8,7 @@ use super::context::Context;
 use super::encoding::{Encoding, decode_request};
 use super::image::Sketch;
 use super::replicated::Replicated;
+use crate::values::Values;
 
 /// A value of a [`Replicated`] type.
 pub(crate) trait Value: Any + Send + Sync {
@@ -80,50 +80,54 @@ pub(crate) struct Held {
     pub(super) is_plain: bool,
 }
 
-/// The values of a namespace. It has few, so lookups are linear.
-#[derive(Default)]
-pub(crate) struct Values(Vec<Held>);
-
+/// A namespace has few values, so lookups are linear.
 impl Values {
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    fn list(&self) -> &[Held] {
+        self.0.as_ref().map_or(&[], |list| list.downcast_ref::<Vec<Held>>().expect(IS_LIST))
     }
 
-    pub(super) const fn len(&self) -> usize {
-        self.0.len()
+    fn list_mut(&mut self) -> Option<&mut Vec<Held>> {
+        self.0.as_mut().map(|list| list.downcast_mut().expect(IS_LIST))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.list().len()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&dyn Value> {
-        self.0.iter().find(|held| held.name == name).map(|held| &*held.value)
+        self.list().iter().find(|held| held.name == name).map(|held| &*held.value)
     }
 
-    /// `marked` is the group's encoding of marked values.
-    pub(super) fn sketch(&self, name: &str, marked: Encoding) -> Option<Result<Sketch, String>> {
-        let held = self.0.iter().find(|held| held.name == name)?;
-        Some(held.value.sketch(if held.is_plain { Encoding::Plain } else { marked }))
+    /// Captures a value for a checkpoint. A value that is no longer [plain](Held::is_plain) gets
+    /// the group's current `encoding`.
+    pub(super) fn sketch(&self, name: &str, encoding: Encoding) -> Option<Result<Sketch, String>> {
+        let held = self.list().iter().find(|held| held.name == name)?;
+        Some(held.value.sketch(if held.is_plain { Encoding::Plain } else { encoding }))
     }
 
-    /// Returns the types of the marked values.
+    /// Returns the names of the types whose values are no longer [plain](Held::is_plain).
     pub(super) fn marked(&self) -> impl Iterator<Item = &'static str> {
-        self.0.iter().filter(|held| !held.is_plain).map(|held| held.name)
+        self.list().iter().filter(|held| !held.is_plain).map(|held| held.name)
     }
 
     pub(super) fn get_mut(&mut self, name: &[u8]) -> Option<&mut Held> {
-        self.0.iter_mut().find(|held| held.name.as_bytes() == name)
+        self.list_mut()?.iter_mut().find(|held| held.name.as_bytes() == name)
     }
 
     pub(super) fn insert(&mut self, name: &'static str, value: Box<dyn Value>, encoding: Encoding) {
-        self.0.reserve_exact(1);
-        self.0.push(Held { name, value, changed_in: 0, is_plain: encoding == Encoding::Plain });
+        let held = Held { name, value, changed_in: 0, is_plain: encoding == Encoding::Plain };
+        match self.list_mut() {
+            Some(list) => list.push(held),
+            None => self.0 = Some(Box::new(vec![held])),
+        }
     }
 
     pub(super) fn remove(&mut self, name: &str) {
-        self.0.retain(|held| held.name != name);
+        self.list_mut().into_iter().for_each(|list| list.retain(|held| held.name != name));
+        if self.list().is_empty() {
+            self.0 = None;
+        }
     }
 }
 
-impl fmt::Debug for Values {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|held| held.name)).finish()
-    }
-}
+const IS_LIST: &str = "only this file stores values";
