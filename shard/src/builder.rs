@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use crate::access::{AccessState, Verifier};
-use crate::changes::history_budget::HistoryBudget;
-use crate::changes::retention::Retention;
 use crate::cold::cooling::Cooling;
 use crate::extension::extensions::Extensions;
-use crate::group::core::Core;
+use crate::extension::rules::{RuleBook, Rules};
 use crate::group::state_limit::LimitExtension;
 use crate::kv::KvExtension;
-use crate::revisions::jumps::JumpClock;
-use crate::rules::{RuleBook, Rules};
 use crate::state::Replicated;
 use crate::state::extension::TypesExtension;
+use crate::store::changes::history_budget::HistoryBudget;
+use crate::store::changes::retention::Retention;
+use crate::store::core::Core;
+use crate::store::jumps::JumpClock;
 use crate::{ColdFile, ColdLimits, Extension, Limits, ShardMachine, Shards};
 
 /// A builder for a shard state machine.

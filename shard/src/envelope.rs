@@ -8,6 +8,8 @@
 //! Bodies are tuples of numbers, byte strings and lists of such tuples, so decoding never recurses.
 //! The frame size bounds a body, and each list has its own limit.
 
+pub(crate) mod denial;
+pub(crate) mod refusal;
 mod version;
 
 use bytes::Bytes;
@@ -23,7 +25,8 @@ use crate::Refusal;
 
 const DONE: u8 = 0;
 const REFUSED: u8 = 1;
-/// The status of a [stored reply](crate::idempotency). Only the key's own client meets it.
+/// The status of a [stored reply](crate::extension::idempotency). Only the key's own client meets
+/// it.
 pub(crate) const REPEATED: u8 = 2;
 
 /// Maximum nesting depth. Exceeds that of any valid body, and keeps a malicious one from

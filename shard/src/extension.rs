@@ -2,11 +2,11 @@
 
 pub(crate) mod answer;
 pub(crate) mod context;
-pub(crate) mod deadline;
 pub(crate) mod extensions;
 pub(crate) mod fingerprint;
+pub(crate) mod idempotency;
 pub(crate) mod permission;
-pub(crate) mod refusal;
+pub(crate) mod rules;
 pub(crate) mod transact;
 
 use std::fmt;

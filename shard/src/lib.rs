@@ -139,31 +139,24 @@ pub mod moves;
 pub mod state;
 
 mod builder;
-mod changes;
 mod checkpoint;
+mod client;
 mod cold;
 mod extension;
 mod group;
-mod idempotency;
 mod machine;
-mod revisions;
-mod routing;
 mod rows;
-mod rules;
-mod shard;
 mod shards;
-mod values;
+mod store;
 
 pub use builder::ShardsBuilder;
-pub use changes::ChangeView;
-pub use cold::file::ColdFile;
 pub use cold::limits::ColdLimits;
-pub use cold::status::ColdStatus;
+pub use envelope::refusal::Refusal;
 pub use extension::context::{NewRow, ShardContext, Update};
-pub use extension::refusal::Refusal;
+pub use extension::idempotency::IdempotencyKey;
+pub use extension::rules::Rules;
 pub use extension::{Awaited, Extension, KINDS_FREE_FROM, TABLES_FREE_FROM};
 pub use group::state_limit::StateLimit;
-pub use idempotency::IdempotencyKey;
 pub use kv::Kv;
 pub use limits::Limits;
 pub use machine::ShardMachine;
@@ -171,12 +164,13 @@ pub use machine::ShardMachine;
 pub use machine::guards::Guards;
 pub use rows::row::RowView;
 pub use rows::table::Table;
-pub use rules::Rules;
-pub use shard::ShardView;
 pub use shards::Shards;
+pub use store::changes::ChangeView;
+pub use store::scratch::file::ColdFile;
+pub use store::scratch::status::ColdStatus;
+pub use store::shard::ShardView;
 #[doc(hidden)]
 pub use {
-    group::group_query::KIND as GROUP_QUERY,
-    group::occupancy::{Occupancy, Occupied},
-    revisions::jumps::JumpClock,
+    group::group_query::KIND as GROUP_QUERY, group::occupancy::Occupancy,
+    group::occupancy::Occupied, store::jumps::JumpClock,
 };

@@ -1,9 +1,13 @@
 //! The state machine: frames in, answers out.
 
 pub(crate) mod guards;
+pub(crate) mod prefetch;
 mod repack;
+pub(crate) mod restore;
+pub(crate) mod router;
 mod slow_commands;
 mod slow_work;
+pub(crate) mod torn;
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -22,38 +26,39 @@ use quorate_replicator::{
 };
 
 use self::slow_commands::SlowCommands;
+use crate::access::runner;
 use crate::access::{self, AccessState, Admission, Permission, Totals, footprint};
-use crate::changes::retention::Retention;
-use crate::checkpoint::layout::{ACCESS_KEY, floor_pair};
-use crate::checkpoint::restore::{Restored, restore};
 use crate::envelope;
 use crate::extension::answer::AnswerBuffer;
 use crate::extension::context::{ShardContext, WRITES_KEPT};
-use crate::extension::deadline::Deadline;
 use crate::extension::extensions::Extensions;
+use crate::extension::idempotency::replies::Once;
+use crate::extension::rules::RuleBook;
 use crate::extension::transact::transact;
-use crate::group::core::Core;
+use crate::group::fork;
+use crate::group::removal::{Removal, is_removal};
 use crate::group::world::World;
-use crate::idempotency::replies::Once;
-use crate::kv::prefetch::{prefetch, prefetch_runs};
 use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX, Limits};
+use crate::machine::prefetch::{prefetch, prefetch_runs};
+use crate::machine::restore::{Restored, restore};
+use crate::machine::router::ShardRouter;
+use crate::machine::torn::{Settlement, settlements};
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
-use crate::moves::router::ShardRouter;
 use crate::moves::step::is_step;
-use crate::moves::torn::{Settlement, settlements};
-use crate::revisions::fork;
-use crate::revisions::removal::{Removal, is_removal};
-use crate::routing::placement::Phase;
 use crate::rows::PREFETCH_KEYS;
 use crate::rows::table::VALUE_TABLE;
-use crate::rules::RuleBook;
-use crate::shard::{Shard, ShardView, State};
 use crate::state::apply::TypeOperation;
 use crate::state::checkpoint::TypesState;
 use crate::state::edits::{self, may_migrate};
 use crate::state::extension::validate as validate_command;
 use crate::state::wire::{COMMAND, COMPLETE_EFFECT, KINDS as TYPE_KINDS, is_command};
-use crate::state::{admission, change, migration, runner};
+use crate::state::{admission, change, migration};
+use crate::store::changes::retention::Retention;
+use crate::store::core::Core;
+use crate::store::deadline::Deadline;
+use crate::store::layout::{ACCESS_KEY, floor_pair};
+use crate::store::routing::placement::Phase;
+use crate::store::shard::{Shard, ShardView, State};
 use crate::{Refusal, Shards};
 
 /// The state machine that applies frames to shards.

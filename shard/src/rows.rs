@@ -4,6 +4,7 @@
 //! the cache several times on each of its many levels. See decision 0050.
 
 pub(crate) mod key;
+pub(crate) mod mark;
 mod node;
 mod path;
 mod prefetch;
@@ -174,7 +175,7 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::checkpoint::mark::Mark;
+    use crate::rows::mark::Mark;
     use crate::rows::row::HEADER_BYTES;
 
     fn cell(key: &[u8]) -> Cell {

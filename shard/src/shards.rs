@@ -16,25 +16,25 @@ use crate::access::{
     operation_of,
 };
 use crate::cold::cooling::{Cooling, GroupCooling};
-use crate::cold::status::ColdStatus;
 use crate::effort::{Accountant, SLOW_ROWS};
 use crate::envelope;
+use crate::envelope::refusal::Refusal;
 use crate::extension::Awaited;
 use crate::extension::extensions::Extensions;
-use crate::extension::refusal::Refusal;
 use crate::group::occupancy::Occupancy;
 use crate::group::state_limit::StateLimit;
 use crate::group::world::{World, moving};
 use crate::limits::PAGE_KEYS_MAX;
-use crate::routing::placement::{Placement, Role};
-use crate::routing::route::route;
-use crate::shard::ShardView;
 use crate::state::extension::TypesExtension;
 use crate::state::guard::catching;
 use crate::state::registry::Registry;
 use crate::state::status::of_group;
 use crate::state::{Codecs, Replicated, TypeStatus, wire};
 use crate::state::{reads, troubles};
+use crate::store::routing::placement::{Placement, Role};
+use crate::store::routing::route::route;
+use crate::store::scratch::status::ColdStatus;
+use crate::store::shard::ShardView;
 
 /// A read handle to the shards of a machine. Clones refer to the same shards.
 ///

@@ -1,6 +1,8 @@
 //! Dependencies between crates run one way, and the smallest build stays small.
 
 mod import_cycles;
+mod layers;
+mod modules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;

@@ -16,22 +16,22 @@
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteString;
 
-use super::denial::{Denial, DenialKind};
 use super::policy::{POLICY_BYTES_MAX, Policy};
 use super::principal::ROOT;
 use super::right::Right;
 use super::wire::{Attributed, CHANGE, EDIT, REVOKE};
+use crate::envelope::denial::{Denial, DenialKind};
 use crate::{Refusal, envelope};
 
 /// The first protocol version with `EDIT` and `REVOKE`.
-pub(super) const EDIT_FROM_PROTOCOL: u8 = 4;
+pub(crate) const EDIT_FROM_PROTOCOL: u8 = 4;
 
 type Whole<'a> = (&'a ByteString, &'a ByteString, bool);
 type Edit<'a> = (&'a ByteString, &'a ByteString, &'a ByteString, &'a ByteString, bool);
 
 /// A change whose group has the expected policy.
 #[derive(Debug)]
-pub(super) struct Change {
+pub(crate) struct Change {
     pub(super) next: Policy,
     /// Whether the author accepts losing its own access, or ending enforcement.
     is_forced: bool,
@@ -48,13 +48,13 @@ pub(super) enum Decoded {
 }
 
 impl Change {
-    pub(super) fn encode_whole(expected: &Policy, next: &Policy, is_forced: bool) -> Bytes {
+    pub(crate) fn encode_whole(expected: &Policy, next: &Policy, is_forced: bool) -> Bytes {
         let (expected, next) = (expected.encode(), next.encode());
         let body = (ByteString::new(&expected), ByteString::new(&next), is_forced);
         envelope::encode_op(CHANGE, &body)
     }
 
-    pub(super) fn encode_edit(expected: &Policy, next: &Policy, is_forced: bool) -> Bytes {
+    pub(crate) fn encode_edit(expected: &Policy, next: &Policy, is_forced: bool) -> Bytes {
         let added = next.except(expected);
         let kind = if added.has_revoked_keys() { REVOKE } else { EDIT };
         let (removed, added) = (expected.except(next).encode(), added.encode());
@@ -64,7 +64,7 @@ impl Change {
     }
 
     /// Encodes an operation that every program knows, and that is stale in every group.
-    pub(super) fn encode_probe() -> Bytes {
+    pub(crate) fn encode_probe() -> Bytes {
         let unreachable = Policy::last();
         Self::encode_whole(&unreachable, &unreachable, false)
     }

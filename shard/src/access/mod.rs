@@ -12,31 +12,27 @@
 //! The state machine checks writes. The servers of a node check reads, against
 //! [`Shards::policy`](crate::Shards::policy). `docs/access.md` is the manual.
 
-mod caller;
-mod change;
-mod client;
-mod denial;
-mod error;
+pub(crate) mod change;
 mod limit;
-mod pattern;
-mod policy;
-mod policy_error;
-mod principal;
-mod principal_key;
+pub(crate) mod pattern;
+pub(crate) mod policy;
+pub(crate) mod policy_error;
+pub(crate) mod principal;
+pub(crate) mod principal_key;
 mod published;
 mod rates;
-mod right;
+pub(crate) mod right;
+pub(crate) mod runner;
 mod signatures;
 mod sizes;
 mod state;
-mod subscriber;
-mod wire;
+pub(crate) mod wire;
 
+pub use crate::client::access::Access;
+pub use crate::client::access::caller::Caller;
+pub use crate::client::access::error::AccessError;
+pub use crate::envelope::denial::{Denial, DenialKind};
 pub use crate::extension::permission::Permission;
-pub use caller::Caller;
-pub use client::Access;
-pub use denial::{Denial, DenialKind};
-pub use error::AccessError;
 pub use limit::Limit;
 pub use pattern::Pattern;
 pub use policy::{POLICY_BYTES_MAX, Policy, Rule};

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use quorate_replicator::ShardKey;
 use quorate_replicator::key_file::REVOKED_CLIENT;
 
-use super::denial::Denial;
 use super::limit::{Limit, StoredLimit};
 use super::pattern::Pattern;
 use super::policy_error::PolicyError;
 use super::principal::{self, EVERYONE, ROOT};
 use super::right::Right;
 use crate::envelope;
+use crate::envelope::denial::Denial;
 use crate::extension::permission::Permission;
 
 /// Maximum size of an encoded policy. The largest change carries two policies in one frame.
@@ -213,7 +213,7 @@ impl Policy {
     }
 
     /// Returns whether the policy has totals or revoked keys, which older programs do not know.
-    pub(super) fn has_additions(&self) -> bool {
+    pub(crate) fn has_additions(&self) -> bool {
         self.has_totals() || self.has_revoked_keys()
     }
 
@@ -397,7 +397,7 @@ impl Policy {
     }
 
     /// Makes this policy the successor of `previous`.
-    pub(super) const fn follow(&mut self, previous: &Self) {
+    pub(crate) const fn follow(&mut self, previous: &Self) {
         self.version = previous.version.saturating_add(1);
     }
 
@@ -431,7 +431,7 @@ impl Policy {
         self
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let rules = self.rules().map(|Rule { principal, namespaces, rights }| {
             (principal, namespaces.as_str(), Right::set_of(&rights))
         });
@@ -456,7 +456,7 @@ impl Policy {
     }
 
     /// Returns `None` unless `bytes` is the one encoding of a valid policy.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() > POLICY_BYTES_MAX {
             return None;
         }

@@ -12,7 +12,7 @@ pub const EVERYONE: &str = "*";
 const NAME_BYTES_MAX: usize = 64;
 
 /// Checks the name of a single principal.
-pub(super) fn check_name(name: &str) -> Result<(), PolicyError> {
+pub(crate) fn check_name(name: &str) -> Result<(), PolicyError> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain) {
         return Ok(());

@@ -42,7 +42,7 @@ impl PrincipalKey {
     }
 
     /// Signs `session`, and returns a function that attributes a payload of that session.
-    pub(super) fn claim(
+    pub(crate) fn claim(
         &self,
         session: SessionId,
     ) -> io::Result<impl Fn(&[u8]) -> Bytes + Send + Sync + use<>> {

@@ -10,8 +10,8 @@ use quorate_replicator::LogTime;
 use quorate_replicator::frozen_text::RETRY_IN;
 use serde::{Deserialize, Serialize};
 
-use super::denial::{Denial, DenialKind};
 use super::limit::Limit;
+use crate::envelope::denial::{Denial, DenialKind};
 
 const MILLISECOND_NS: u64 = 1_000_000;
 const SECOND_NS: u64 = 1000 * MILLISECOND_NS;

@@ -8,13 +8,13 @@ use std::sync::PoisonError;
 
 use quorate_replicator::ShardKey;
 
-use super::denial::{Denial, DenialKind};
 use super::limit::Limit;
 use super::pattern::Pattern;
 use super::policy::Policy;
+use crate::envelope::denial::{Denial, DenialKind};
 use crate::group::world::World;
 use crate::limits::NAMESPACE_BYTES;
-use crate::shard::State;
+use crate::store::shard::State;
 use crate::{Refusal, ShardContext};
 
 /// Returns what a namespace adds to a total. The group evicts its history to make room for others,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use quorate_replicator::{Frame, LogTime, Outcomes, Pair, RestoreError};
 
 use super::change::{Change, Decoded};
-use super::denial::{Denial, DenialKind};
 use super::limit::Limit;
 use super::policy::{Policy, Rule};
 use super::principal::ROOT;
@@ -13,10 +12,11 @@ use super::rates::{RENEWALS_FROM_PROTOCOL, Rates};
 use super::right::Right;
 use super::signatures::{Signatures, Verifier};
 use super::wire::{Attributed, is_change};
+use crate::access::runner;
+use crate::envelope::denial::{Denial, DenialKind};
+use crate::extension::idempotency::wire::{KEYS_FROM_PROTOCOL, Keyed};
 use crate::extension::permission::Permission;
-use crate::idempotency::wire::{KEYS_FROM_PROTOCOL, Keyed};
 use crate::moves::step::is_step;
-use crate::state::runner;
 use crate::{Refusal, envelope};
 
 /// Why a program refuses a policy with keys. This is never replicated.

@@ -12,14 +12,14 @@ use quorate_replicator::{Frame, SessionId};
 
 use super::principal;
 use crate::envelope::header;
-use crate::idempotency::wire::Keyed;
+use crate::extension::idempotency::wire::Keyed;
 
 // These kinds are stored in the log and must not change.
 const ATTRIBUTED: u16 = 110;
 pub(crate) const CHANGE: u16 = 111;
 /// Its body is `true` if the client knows totals and revoked keys, and nil otherwise. Older nodes
 /// ignore it.
-pub(super) const READ_POLICY: u16 = 112;
+pub(crate) const READ_POLICY: u16 = 112;
 pub(super) const EDIT: u16 = 113;
 pub(super) const REVOKE: u16 = 116;
 /// Asks for the revocations that can affect one client. The body has the client's name and the
@@ -64,7 +64,7 @@ impl<'a> Attributed<'a> {
     }
 
     /// Encodes the payload. The caller has checked the name and the length of the signature.
-    pub(super) fn encode(self) -> Bytes {
+    pub(crate) fn encode(self) -> Bytes {
         let name_length = u8::try_from(self.principal.len()).expect("the name was checked");
         let signature_length = u16::try_from(self.signature.len()).expect("it was checked");
         let parts: [&[u8]; 6] = [

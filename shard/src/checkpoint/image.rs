@@ -7,11 +7,11 @@
 
 use quorate_replicator::{RestoreError, ShardKey};
 
-use crate::checkpoint::layout::{self, CHANGES, HEAD, Part};
 use crate::checkpoint::shard_loader::{ShardLoader, damaged};
-use crate::extension::deadline::Deadline;
 use crate::extension::extensions::Extensions;
-use crate::shard::State;
+use crate::store::deadline::Deadline;
+use crate::store::layout::{self, CHANGES, HEAD, Part};
+use crate::store::shard::State;
 
 /// Encodes a warm state. Equal states give equal bytes on all nodes.
 pub(crate) fn encode(state: &State) -> Vec<u8> {
@@ -73,14 +73,14 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::changes::{Change, Written};
-    use crate::checkpoint::mark::Mark;
+    use crate::extension::rules::RuleBook;
     use crate::kv::KvExtension;
     use crate::rows::Cell;
+    use crate::rows::mark::Mark;
     use crate::rows::row::Row;
     use crate::rows::table::KV_TABLE;
-    use crate::rules::RuleBook;
-    use crate::shard::row_cost;
+    use crate::store::changes::{Change, Written};
+    use crate::store::shard::row_cost;
 
     #[test]
     fn image_round_trips_and_no_corruption_panics() {

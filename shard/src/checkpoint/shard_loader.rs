@@ -2,15 +2,15 @@
 
 use quorate_replicator::{RestoreError, ShardKey};
 
-use crate::changes::{Change, ChangeList, Written};
-use crate::checkpoint::layout::{self, StoredChange};
-use crate::checkpoint::mark::Mark;
-use crate::extension::deadline::Deadline;
 use crate::extension::extensions::Extensions;
 use crate::limits::KEY_BYTES_MAX;
+use crate::rows::mark::Mark;
 use crate::rows::row::{HEADER_BYTES, Row};
 use crate::rows::{Cell, RowsLoader};
-use crate::shard::{ShardView, State, row_cost};
+use crate::store::changes::{Change, ChangeList, Written};
+use crate::store::deadline::Deadline;
+use crate::store::layout::{self, StoredChange};
+use crate::store::shard::{ShardView, State, row_cost};
 
 /// A shard being restored. Its head, rows and changes are contiguous in the checkpoint.
 pub(crate) struct ShardLoader<'a> {

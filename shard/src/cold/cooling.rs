@@ -8,15 +8,15 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use quorate_replicator::{ShardKey, planted};
 
 use crate::checkpoint::image;
-use crate::checkpoint::journal::FIRST_GENERATION;
-use crate::cold::file::ColdFile;
 use crate::cold::limits::ColdLimits;
-use crate::cold::status::ColdStatus;
-use crate::cold::store::{Record, Store};
-use crate::cold::stub::Stub;
 use crate::extension::extensions::Extensions;
 use crate::rows::table::VALUE_TABLE;
-use crate::shard::{Shard, ShardView, State};
+use crate::store::journal::FIRST_GENERATION;
+use crate::store::scratch::file::ColdFile;
+use crate::store::scratch::status::ColdStatus;
+use crate::store::scratch::store::{Record, Store};
+use crate::store::scratch::stub::Stub;
+use crate::store::shard::{Shard, ShardView, State};
 
 /// A sweep leaves `1 / HEADROOM_PART` of the memory limit free for the loads until the next one.
 const HEADROOM_PART: u64 = 8;

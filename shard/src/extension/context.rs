@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use quorate_replicator::{LogTime, Outcomes, ShardKey};
 
-use crate::changes::{Change, Write, Written};
-use crate::checkpoint::mark::Mark;
-use crate::extension::deadline::Deadline;
 use crate::extension::fingerprint::Fingerprint;
-use crate::group::core::Core;
 use crate::limits::{ANSWER_BYTES_FREE, BATCH_REPLY_BYTES_MAX, KEY_BYTES_MAX, NAMESPACE_BYTES};
 use crate::rows::Cell;
 use crate::rows::key::{Key, prefix_end};
+use crate::rows::mark::Mark;
 use crate::rows::row::{HEADER_BYTES, Row, RowView};
-use crate::shard::{Shard, ShardView, State, row_cost};
+use crate::store::changes::{Change, Write, Written};
+use crate::store::core::Core;
+use crate::store::deadline::Deadline;
+use crate::store::shard::{Shard, ShardView, State, row_cost};
 use crate::{Refusal, Table};
 
 /// One operation on one shard: reads and writes of the extension's own tables.

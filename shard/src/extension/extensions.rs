@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::checkpoint::layout::TABLE_MAX;
-use crate::idempotency::replies::Replies;
-use crate::revisions::jumps::JumpClock;
-use crate::rules::RuleBook;
+use crate::extension::idempotency::replies::Replies;
+use crate::extension::rules::RuleBook;
+use crate::store::jumps::JumpClock;
+use crate::store::layout::TABLE_MAX;
 use crate::{Extension, KINDS_FREE_FROM, Refusal, TABLES_FREE_FROM, envelope};
 
 /// The registered extensions, looked up by operation kind or table number.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_replicator::{LogTime, Outcomes, planted};
 
-use crate::group::core::Core;
-use crate::shard::{Shard, State};
+use crate::store::core::Core;
+use crate::store::shard::{Shard, State};
 use crate::{Refusal, ShardContext, Table};
 
 /// Commits what `apply` writes to a shard, or rolls it back after a refusal.

@@ -12,11 +12,11 @@ use quorate_replicator::application::ReadGate;
 use quorate_replicator::limits::NAMESPACE_BYTES_MAX;
 use quorate_replicator::{GroupId, NameError, Position, ReadError, ShardKey};
 
-use crate::changes::waiters::Waiters;
 use crate::cold::cooling::GroupCooling;
 use crate::group::group_query::LastBatch;
-use crate::routing::placements::Placements;
-use crate::shard::{Shard, ShardView, State};
+use crate::store::changes::waiters::Waiters;
+use crate::store::routing::placements::Placements;
+use crate::store::shard::{Shard, ShardView, State};
 
 /// The least that the load of a cold shard counts for, because each one waits for the disk.
 const LOAD_BYTES_MIN: u64 = 1 << 20;

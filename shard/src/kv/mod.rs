@@ -23,40 +23,31 @@
 //!    value may be empty, and must fit in a frame.
 
 mod apply;
-mod client;
-mod error;
-mod joined;
-mod local;
 mod long_poll;
 mod op;
-mod org_batch;
-mod page;
-mod pinned;
-mod plain_put;
-pub(crate) mod prefetch;
-mod reads;
+pub(crate) mod page;
+pub(crate) mod plain_put;
+pub(crate) mod protocol_probe;
 mod reply;
-mod results;
-mod row;
-mod write_options;
+pub(crate) mod row;
 
+pub use crate::client::kv::Kv;
+pub use crate::client::kv::error::KvError;
+pub use crate::client::kv::local::Local;
+pub use crate::client::kv::org_batch::answer_query;
+pub use crate::client::kv::pinned::PinnedKv;
+pub use crate::client::kv::reads::{Applied, KvReadError, OrgReadOptions, ReadOptions, Reads};
+pub use crate::client::kv::results::{
+    Answered, Committed, DeleteDone, DeletePrefixDone, PutDone, RulesDone, TransactionDone,
+};
+pub use crate::client::kv::write_options::{DeleteOptions, PutOptions};
 pub use apply::KvExtension;
-pub use client::Kv;
-pub use error::KvError;
-pub use local::Local;
 pub use long_poll::{LongPoll, Sleep, WaitingQuery};
 pub use op::{Compare, Condition, Op, Transaction, TransactionOp};
-pub use org_batch::answer_query;
 pub use page::{
     Change, Changes, Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, Page, PageToken, Scan,
 };
-pub use pinned::PinnedKv;
-pub use reads::{Applied, KvReadError, OrgReadOptions, ReadOptions, Reads};
 pub use reply::{Reply, TransactionReply, TransactionResult};
-pub use results::{
-    Answered, Committed, DeleteDone, DeletePrefixDone, PutDone, RulesDone, TransactionDone,
-};
-pub use write_options::{DeleteOptions, PutOptions};
 
 /// The KV's operation kinds. [`WaitingQuery::KIND`] and [`LongPoll::KIND`] end the range.
 pub(crate) mod kind {

@@ -10,7 +10,7 @@ const BIN_8: u8 = 0xc4;
 const BIN_16: u8 = 0xc5;
 
 /// Returns the key and the value, if `body` is a plain put.
-pub(super) fn decode(body: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(crate) fn decode(body: &[u8]) -> Option<(&[u8], &[u8])> {
     let (key, rest) = split_bytes(body.strip_prefix(&[ARRAY_OF_4])?)?;
     let (value, rest) = split_bytes(rest)?;
     (rest == [NIL, NIL]).then_some((key, value))

@@ -19,7 +19,7 @@ use quorate_replicator::{
 use super::ShardMachine;
 use crate::access::{self, Permission, SizeLimits, Verifier, operation_of};
 use crate::group::group_query;
-use crate::group::protocol_probe;
+use crate::kv::protocol_probe;
 use crate::state::apply::TypeOperation;
 use crate::state::registry::Type;
 use crate::state::request::check_protocol;

@@ -13,23 +13,23 @@ use quorate_replicator::{GroupId, LogTime, Outcomes, planted};
 use super::pages::{self, Contents};
 use super::step::{Cursor, Holding, KIND, PAGE_BYTES_MAX, Page, Report, Step};
 use crate::Refusal;
-use crate::changes::{ChangeList, Written};
-use crate::checkpoint::layout;
-use crate::checkpoint::mark::Mark;
 use crate::envelope::{self, Bounded, encode_answer};
-use crate::extension::deadline::Deadline;
 use crate::extension::extensions::Extensions;
-use crate::group::core::Core;
 use crate::group::world::World;
 use crate::limits::{BATCH_REPLY_BYTES_MAX, DELETE_PREFIX_MAX, NAMESPACE_BYTES};
-use crate::revisions::jumps::Jumps;
-use crate::routing::placement::{Phase, Placement, Role};
 use crate::rows::Cell;
 use crate::rows::key::Key;
-use crate::shard::{Shard, State, row_cost};
+use crate::rows::mark::Mark;
+use crate::store::changes::{ChangeList, Written};
+use crate::store::core::Core;
+use crate::store::deadline::Deadline;
+use crate::store::jumps::Jumps;
+use crate::store::layout;
+use crate::store::routing::placement::{Phase, Placement, Role};
+use crate::store::shard::{Shard, State, row_cost};
 
 /// The most names in a listing.
-pub(super) const LISTING_MAX: usize = 1000;
+pub(crate) const LISTING_MAX: usize = 1000;
 
 /// The share of a batch's reply budget that a page or a listing takes, whatever its size.
 const LONG_REPLY_BYTES: usize = 512 << 10;
@@ -143,7 +143,7 @@ impl MoveContext<'_> {
         self.place(Placement { role, fenced_at, ..self.placement() });
     }
 
-    /// Takes the role that ends a [torn](super::torn) move.
+    /// Takes the role that ends a [torn](crate::machine::torn) move.
     pub(crate) fn settle(mut self, role: Role) {
         let before = self.role().phase;
         if !self.state.exists() {

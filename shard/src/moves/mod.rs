@@ -24,16 +24,9 @@
 //!    copied.
 
 pub(crate) mod apply;
-mod client;
-mod error;
-mod location;
-mod mover;
 mod pages;
-mod rebalance;
-pub(crate) mod router;
 pub(crate) mod step;
-pub(crate) mod torn;
 
-pub use client::Moves;
-pub use error::MoveError;
-pub use location::Location;
+pub use crate::client::moves::Moves;
+pub use crate::client::moves::error::MoveError;
+pub use crate::client::moves::location::Location;

@@ -6,17 +6,17 @@ use bytes::Bytes;
 
 use super::step::{Cursor, PAGE_PIECES_MAX, Page, Piece};
 use crate::Refusal;
-use crate::changes::{Change, ChangeList, Written};
-use crate::checkpoint::layout::{self, CHANGES, Part, StoredChange, TABLE_MAX};
-use crate::checkpoint::mark::Mark;
 use crate::extension::extensions::Extensions;
 use crate::limits::KEY_BYTES_MAX;
-use crate::revisions::jumps::{JUMPS_FROM_PROTOCOL, Jumps};
-use crate::routing::placement::Placement;
+use crate::rows::mark::Mark;
 use crate::rows::row::{HEADER_BYTES, Row};
 use crate::rows::table::VALUE_TABLE;
-use crate::rules::rules_version;
-use crate::shard::{State, row_cost};
+use crate::store::changes::{Change, ChangeList, Written};
+use crate::store::jumps::{JUMPS_FROM_PROTOCOL, Jumps};
+use crate::store::layout::{self, CHANGES, Part, StoredChange, TABLE_MAX};
+use crate::store::routing::placement::Placement;
+use crate::store::rules_version;
+use crate::store::shard::{State, row_cost};
 
 /// The highest counter or time in a page. No valid one is close to overflowing.
 const NUMBER_MAX: u64 = u64::MAX / 4;

@@ -8,7 +8,7 @@ use quorate_replicator::{GroupId, LogTime, ShardKey};
 use serde::{Deserialize, Serialize};
 
 use crate::envelope::{self, Bounded};
-use crate::routing::placement::Role;
+use crate::store::routing::placement::Role;
 
 /// The operation kind of all steps, and the code of their refusals.
 pub(crate) const KIND: u16 = 130;

@@ -4,8 +4,8 @@ use std::ops::Bound;
 
 use super::path::Path;
 use super::sorted::{Keyed, Sorted, common_length};
-use crate::checkpoint::mark::Mark;
 use crate::rows::key::Key;
+use crate::rows::mark::Mark;
 use crate::rows::row::Row;
 
 /// A node with more rows or children is split. The hints of a full node take four cache lines.

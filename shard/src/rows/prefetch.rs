@@ -38,7 +38,7 @@ pub(crate) fn prefetch<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkpoint::mark::Mark;
+    use crate::rows::mark::Mark;
     use crate::rows::row::{HEADER_BYTES, Row};
 
     #[test]

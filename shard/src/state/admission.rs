@@ -12,12 +12,12 @@ use super::catalog::{Definition, GroupTypes};
 use super::fields::{Fields, TRIALS_MAX, Without, is_blank};
 use super::registry::{Registry, Type};
 use super::request::{check_protocol, check_received};
-use super::runner;
 use super::schema::Schema;
 use super::wire::{
     ACTIVATE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT, EFFECTS_DONE,
     RELEASE_EFFECTS, read_command,
 };
+use crate::access::runner;
 use crate::envelope::{decode_body, open_op};
 
 /// Checks an operation on `namespace`. A malformed one is refused when it is applied.

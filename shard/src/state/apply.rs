@@ -19,13 +19,14 @@ use super::wire::{
     self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, Announcement, COMMAND, COMPLETE_EFFECT, DEFINE,
     DROP_EFFECT, EFFECTS_DONE, EffectId, FROM_PROTOCOL, RELEASE_EFFECTS, REMOVE, ShapeAnnouncement,
 };
-use super::{change, outbox, runner};
+use super::{change, outbox};
+use crate::access::runner;
 use crate::access::{Admission, Permission, SizeLimits};
 use crate::envelope::{self, decode_body, write_body};
+use crate::extension::idempotency::replies::Once;
 use crate::extension::transact::transact;
-use crate::group::core::Core;
-use crate::idempotency::replies::Once;
-use crate::shard::{Shard, ShardView, State};
+use crate::store::core::Core;
+use crate::store::shard::{Shard, ShardView, State};
 use crate::{Refusal, ShardContext};
 
 /// One operation on one shard.

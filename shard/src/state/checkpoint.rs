@@ -13,9 +13,9 @@ use super::image::Sketch;
 use super::recent_steps::RecentSteps;
 use super::steps::Steps;
 use super::stored::{self, Stored};
-use crate::checkpoint::layout;
 use crate::envelope;
-use crate::shard::Shard;
+use crate::store::layout;
+use crate::store::shard::Shard;
 
 /// What the apply thread keeps about the types of its group.
 #[derive(Debug)]

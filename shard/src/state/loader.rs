@@ -17,7 +17,7 @@ use super::wire::CATALOG_DEPTH_MAX;
 use super::{edits, outbox};
 use crate::checkpoint::shard_loader::damaged;
 use crate::envelope;
-use crate::shard::{Shard, ShardView};
+use crate::store::shard::{Shard, ShardView};
 
 /// Decoding starts a thread, so small values are collected until they have this total size.
 const PENDING_BYTES: usize = 1 << 20;

@@ -9,9 +9,9 @@ use super::checkpoint::TypesState;
 use super::registry::Registry;
 use super::row::TABLES;
 use crate::extension::transact::transact;
-use crate::group::core::Core;
 use crate::group::world::World;
-use crate::shard::{Shard, State};
+use crate::store::core::Core;
+use crate::store::shard::{Shard, State};
 
 /// The migration of one value.
 pub(crate) struct Migration {

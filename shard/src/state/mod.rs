@@ -41,7 +41,6 @@ pub(crate) mod registry;
 mod replicated;
 pub(crate) mod request;
 pub(crate) mod row;
-pub(crate) mod runner;
 mod schema;
 pub(crate) mod status;
 mod steps;

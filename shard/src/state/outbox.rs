@@ -19,10 +19,10 @@ use super::catalog::GroupTypes;
 use super::context::Context;
 use super::effect_id::EffectId;
 use super::row::OUTBOX as TABLE;
-use super::runner;
-use crate::extension::refusal::{OUTBOX_FULL_CODE, Refusal};
+use crate::access::runner;
+use crate::envelope::refusal::{OUTBOX_FULL_CODE, Refusal};
 use crate::limits::{EMITTED_BYTES_MAX, OUTBOX_EFFECTS_MAX};
-use crate::shard::ShardView;
+use crate::store::shard::ShardView;
 use crate::{RowView, ShardContext};
 
 /// The most effects that one query returns, and that one operation removes.

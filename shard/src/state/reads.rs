@@ -9,9 +9,9 @@ use super::registry::Registry;
 use super::row::{self, TABLE};
 use super::value::Value;
 use super::wire::{MARKED_VALUE, POSITIONED, QUERY, VALUE};
+use crate::envelope::refusal::Refusal;
 use crate::envelope::{self, decode_body, write_body};
-use crate::extension::refusal::Refusal;
-use crate::shard::ShardView;
+use crate::store::shard::ShardView;
 
 type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, String>;
 

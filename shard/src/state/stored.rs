@@ -12,7 +12,7 @@ use super::encoding::unstable::Unstable;
 use super::image::{Encoded, EntryHashes, Image, Sketch};
 use super::map::Map;
 use super::stored_map::Pairs;
-use crate::checkpoint::layout;
+use crate::store::layout;
 
 /// A smaller value is not held against the size limit of its namespace.
 const LARGE_BYTES: u64 = 4 << 10;

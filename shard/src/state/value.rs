@@ -8,7 +8,7 @@ use super::context::Context;
 use super::encoding::{Encoding, decode_request};
 use super::image::Sketch;
 use super::replicated::Replicated;
-use crate::values::Values;
+use crate::store::values::Values;
 
 /// A value of a [`Replicated`] type.
 pub(crate) trait Value: Any + Send + Sync {

@@ -19,10 +19,10 @@ pub use super::inspector::Inspector;
 use super::registry::Type;
 use super::replicated::Replicated;
 pub use super::request::{Request, check_received, ignored_field};
-pub use super::runner::{COMPLETE_EFFECT, DROP_EFFECT, EFFECTS_DONE, LOCK_NAMESPACE};
 use super::status::TypeStatus;
+pub use crate::access::runner::{COMPLETE_EFFECT, DROP_EFFECT, EFFECTS_DONE, LOCK_NAMESPACE};
+use crate::envelope::refusal::Refusal;
 use crate::envelope::{self, Bounded};
-use crate::extension::refusal::Refusal;
 use crate::limits::{MEMBERS_MAX, TYPES_MAX};
 
 /// Every program with this protocol version knows these kinds, even if it has no types.

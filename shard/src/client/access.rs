@@ -1,0 +1,341 @@
+//! Reads and changes the policy of a cluster.
+
+pub(crate) mod caller;
+pub(crate) mod error;
+pub(crate) mod subscriber;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_replicator::{GroupId, ReplicatorExt as _, ShardKey};
+
+use super::access::error::AccessError;
+use crate::access::change::{Change, EDIT_FROM_PROTOCOL};
+use crate::access::pattern::Pattern;
+use crate::access::policy::{POLICY_BYTES_MAX, Policy};
+use crate::access::policy_error::PolicyError;
+use crate::access::principal::ROOT;
+use crate::access::principal_key::PrincipalKey;
+use crate::access::right::Right;
+use crate::access::wire::READ_POLICY;
+use crate::extension::idempotency::IdempotencyKey;
+use crate::kv::protocol_probe::PROBES_MAX;
+use crate::kv::{KvError, KvReadError, ReadOptions};
+use crate::{Kv, Refusal};
+
+/// How often a change starts over after a concurrent one.
+const ATTEMPTS_MAX: usize = 16;
+
+/// Manages the access policy. Once a rule exists, this needs [`Right::Admin`] on all namespaces.
+///
+/// Each group enforces its own copy of the policy. A change takes effect in group 0 first, which
+/// orders concurrent changes, and then in the other groups. When it returns, all groups have it.
+/// `within` limits the wait for each group.
+///
+/// # Cancel safety
+///
+/// A dropped change may have reached only some groups. [`sync`](Self::sync) completes it.
+#[derive(Clone, Debug)]
+pub struct Access {
+    kv: Kv,
+    is_forced: bool,
+    key: Option<PrincipalKey>,
+}
+
+/// One group's copy of the policy.
+struct GroupCopy {
+    group: GroupId,
+    /// Any namespace of the group.
+    shard: ShardKey,
+    policy: Policy,
+}
+
+/// Returns the policy with the highest version. Changes begin in group 0, so another group is ahead
+/// only if a recovery has lost writes of group 0.
+fn newest(copies: &[GroupCopy]) -> &Policy {
+    let policies = copies.iter().rev().map(|copy| &copy.policy);
+    policies.max_by_key(|policy| policy.version()).expect("a node has a group")
+}
+
+impl Access {
+    /// Creates a client that acts as the principal of `kv`.
+    pub const fn new(kv: Kv) -> Self {
+        Self { kv, is_forced: false, key: None }
+    }
+
+    /// Allows changes that lock out their author, or that remove the last rule.
+    #[must_use]
+    pub fn forced(self) -> Self {
+        Self { is_forced: true, ..self }
+    }
+
+    /// Signs changes with `key`, on a node whose data has keys from a former `quorum` cluster.
+    #[must_use]
+    pub fn signed_by(self, key: PrincipalKey) -> Self {
+        Self { key: Some(key), ..self }
+    }
+
+    /// Returns each group's copy of the policy, in the order of the groups.
+    ///
+    /// The copies differ only while a change is unfinished.
+    ///
+    /// # Errors
+    ///
+    /// The principal lacks the right, or a group did not answer in time.
+    pub async fn policies(&self, within: Duration) -> Result<Vec<Policy>, AccessError> {
+        Ok(self.read_all(within).await?.into_iter().map(|copy| copy.policy).collect())
+    }
+
+    /// [Grants](Policy::grant) rights, and returns the new policy.
+    ///
+    /// # Errors
+    ///
+    /// As [`change`](Self::change).
+    pub async fn grant(
+        &self,
+        principal: &str,
+        namespaces: Pattern,
+        rights: &[Right],
+        within: Duration,
+    ) -> Result<Policy, AccessError> {
+        self.change(|policy| policy.grant(principal, namespaces.clone(), rights), within).await
+    }
+
+    /// [Revokes](Policy::revoke) rights, and returns the new policy.
+    ///
+    /// # Errors
+    ///
+    /// As [`change`](Self::change).
+    pub async fn revoke(
+        &self,
+        principal: &str,
+        namespaces: Pattern,
+        rights: &[Right],
+        within: Duration,
+    ) -> Result<Policy, AccessError> {
+        self.change(|policy| policy.revoke(principal, &namespaces, rights), within).await
+    }
+
+    /// Removes all rules, limits and keys, so that every principal may do everything.
+    ///
+    /// # Errors
+    ///
+    /// As [`change`](Self::change).
+    pub async fn disable(&self, within: Duration) -> Result<Policy, AccessError> {
+        let clear = |policy: &mut Policy| {
+            policy.clear();
+            Ok(())
+        };
+        let forced = self.clone().forced();
+        match forced.change(clear, within).await {
+            // Validators add no name to a write, so under rules without keys the client adds it.
+            // Its node refuses that name from any other principal.
+            Err(error) if error.denial().is_some_and(|denial| denial.is_lockout()) => {
+                let as_root = forced.signed_by(PrincipalKey::new(ROOT, |_| Ok(Vec::new())));
+                let disabled = as_root.change(clear, within).await;
+                disabled.map_err(|second| if second.denial().is_some() { error } else { second })
+            }
+            disabled => disabled,
+        }
+    }
+
+    /// Makes all of `edit` take effect at once in each group, and returns the new policy.
+    ///
+    /// `edit` runs again if another change comes first. If the client's
+    /// [idempotency key](Kv::idempotent) has made a change before, this only completes that one.
+    ///
+    /// # Errors
+    ///
+    /// See [`AccessError`]. Unless the client is [forced](Self::forced), a change is denied if it
+    /// locks out its author, or removes the last rule.
+    pub async fn change(
+        &self,
+        edit: impl Fn(&mut Policy) -> Result<(), PolicyError>,
+        within: Duration,
+    ) -> Result<Policy, AccessError> {
+        let (key, plain) = (self.kv.idempotency_key(), self.kv.without_idempotency_key());
+        for _ in 0..ATTEMPTS_MAX {
+            let copies = self.read_all(within).await?;
+            let current = newest(&copies);
+            if let Some(other) = copies.iter().find(|copy| copy.policy != *current) {
+                // A client that signs does not trust the node, which may have made up `current`.
+                let signer = self.kv.session().replicator().signer();
+                if signer.map_err(AccessError::Signing)?.is_some() {
+                    return Err(AccessError::Differs { group: other.group });
+                }
+                self.spread(&copies, current, within).await.map_err(|(_, cause)| cause)?;
+                continue;
+            }
+            let mut next = current.clone();
+            if let Err(error) = edit(&mut next) {
+                // An edit such as a revocation fails when it is repeated.
+                if key.is_some() && self.probe(&self.kv, &copies[0], within).await? {
+                    return self.sync(within).await;
+                }
+                return Err(error.into());
+            }
+            // A key must be stored even so, or a late repeat could undo a later change.
+            if next == *current && key.is_none() {
+                return Ok(next);
+            }
+            // Nodes attribute writes once any policy exists. An empty one comes first, so that the
+            // first rule does not deny the writes in flight.
+            let is_preparation = current.version() == 0;
+            next.follow(current);
+            check_size(&next)?;
+            if is_preparation {
+                next.clear();
+            }
+            let kv = if is_preparation { &plain } else { &self.kv };
+            if !self.replace(kv, &copies[0], &next, self.is_forced, within).await? {
+                continue;
+            }
+            if !is_preparation && key.is_some_and(IdempotencyKey::is_repeat) {
+                return self.sync(within).await;
+            }
+            match self.spread(&copies[1..], &next, within).await {
+                Ok(()) if is_preparation => {}
+                Ok(()) => return Ok(next),
+                Err((_, cause)) if is_preparation => return Err(cause),
+                Err((group, cause)) => {
+                    return Err(AccessError::Unfinished { group, cause: Box::new(cause) });
+                }
+            }
+        }
+        Err(AccessError::Contended)
+    }
+
+    /// Copies the newest policy to all groups, and returns it.
+    ///
+    /// This trusts the node to report that policy truthfully.
+    ///
+    /// # Errors
+    ///
+    /// The principal lacks the right in some group, or a group did not answer in time.
+    pub async fn sync(&self, within: Duration) -> Result<Policy, AccessError> {
+        let copies = self.read_all(within).await?;
+        let current = newest(&copies);
+        self.spread(&copies, current, within).await.map_err(|(_, cause)| cause)?;
+        Ok(current.clone())
+    }
+
+    /// Installs `policy` in the groups of `copies`.
+    async fn spread(
+        &self,
+        copies: &[GroupCopy],
+        policy: &Policy,
+        within: Duration,
+    ) -> Result<(), (GroupId, AccessError)> {
+        for copy in copies.iter().filter(|copy| copy.policy != *policy) {
+            self.overwrite(copy, policy, within).await.map_err(|error| (copy.group, error))?;
+        }
+        Ok(())
+    }
+
+    async fn overwrite(
+        &self,
+        copy: &GroupCopy,
+        policy: &Policy,
+        within: Duration,
+    ) -> Result<(), AccessError> {
+        // Group 0 has already checked that the change is safe.
+        if self.replace(&self.kv.without_idempotency_key(), copy, policy, true, within).await? {
+            return Ok(());
+        }
+        // Another client may have completed this change, and then made its own.
+        let present = self.read(&copy.shard, within).await?;
+        match present == *policy || present.version() > policy.version() {
+            true => Ok(()),
+            false => Err(AccessError::Contended),
+        }
+    }
+
+    /// Returns whether the group now has `next`. It does not if its copy has changed.
+    async fn replace(
+        &self,
+        kv: &Kv,
+        copy: &GroupCopy,
+        next: &Policy,
+        is_forced: bool,
+        within: Duration,
+    ) -> Result<bool, AccessError> {
+        let GroupCopy { shard, policy, .. } = copy;
+        let needs_edit = policy.has_additions() || next.has_additions();
+        for _ in 0..=PROBES_MAX {
+            if self.kv.protocol(shard, within).await? >= EDIT_FROM_PROTOCOL {
+                let edit = Change::encode_edit(policy, next, is_forced);
+                match self.propose(kv, shard, edit, within).await {
+                    // Another group has risen to that version first.
+                    Err(AccessError::Write(KvError::Refused(Refusal::UnknownKind { .. }))) => {}
+                    replaced => return replaced,
+                }
+            }
+            if !needs_edit {
+                let whole = Change::encode_whole(policy, next, is_forced);
+                return self.propose(kv, shard, whole, within).await;
+            }
+            // The version of an idle group rises only with a write.
+            self.probe(&self.kv.without_idempotency_key(), copy, within).await?;
+        }
+        Err(PolicyError(format!(
+            "a total size or a revocation needs protocol version {EDIT_FROM_PROTOCOL}; start and \
+             upgrade all nodes first, or remove those that stay away"
+        ))
+        .into())
+    }
+
+    /// Proposes a change without effect. Returns `true` only as the stored reply of an earlier one.
+    async fn probe(
+        &self,
+        kv: &Kv,
+        copy: &GroupCopy,
+        within: Duration,
+    ) -> Result<bool, AccessError> {
+        self.propose(kv, &copy.shard, Change::encode_probe(), within).await
+    }
+
+    async fn propose(
+        &self,
+        kv: &Kv,
+        shard: &ShardKey,
+        mut change: Bytes,
+        within: Duration,
+    ) -> Result<bool, AccessError> {
+        if let Some(key) = &self.key {
+            change = key.claim(kv.session().id()).map_err(AccessError::Signing)?(&change);
+        }
+        Ok(kv.call_encoded(shard, change, within).await?.answer)
+    }
+
+    /// Reads the copies of all groups, and returns them in the order of the groups.
+    async fn read_all(&self, within: Duration) -> Result<Vec<GroupCopy>, AccessError> {
+        let replicator = self.kv.session().replicator();
+        let mut shards = replicator.shard_of_each_group();
+        shards.sort_by_cached_key(|shard| replicator.group(shard));
+        let mut copies = Vec::new();
+        // Group 0 comes last, so that no other copy is newer than the one read from it.
+        for shard in shards.into_iter().rev() {
+            let policy = self.read(&shard, within).await?;
+            copies.push(GroupCopy { group: replicator.group(&shard), shard, policy });
+        }
+        copies.reverse();
+        Ok(copies)
+    }
+
+    async fn read(&self, shard: &ShardKey, within: Duration) -> Result<Policy, KvReadError> {
+        let options = ReadOptions::default().within(within);
+        let encoded: Bytes = self.kv.ask(shard, READ_POLICY, &true, options).await?;
+        Policy::decode(&encoded)
+            .ok_or_else(|| KvReadError::Answer { problem: "the access policy is invalid".into() })
+    }
+}
+
+fn check_size(policy: &Policy) -> Result<(), PolicyError> {
+    match policy.encode().len() {
+        ..=POLICY_BYTES_MAX => Ok(()),
+        bytes => Err(PolicyError(format!(
+            "the access policy would have {bytes} bytes, and at most {POLICY_BYTES_MAX} are \
+             allowed; merge rules by prefix"
+        ))),
+    }
+}

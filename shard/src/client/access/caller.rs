@@ -1,0 +1,448 @@
+//! Proposes frames in the name of a principal.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::io;
+use std::pin::Pin;
+use std::slice;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use quorate_replicator::{
+    AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
+    DecidedBatch, Decision, EventStream, Frame, FrameId, FrameRole, GroupId, Handler, Health,
+    HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Rejection,
+    Replicator, Reply, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+};
+
+use super::subscriber::Subscriber;
+use crate::Shards;
+use crate::access::principal::{self, ROOT};
+use crate::access::right::Right;
+use crate::access::wire::{Attributed, is_change, operation_of};
+use crate::envelope::denial::Denial;
+
+/// The future of [`Replicator::propose`].
+type Proposal<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;
+
+/// A node's replicator, as one authenticated principal may use it.
+///
+/// - Proposals carry the principal's name once a policy exists, and the state machine checks them.
+///   Where members may lie, clients add and sign the name themselves.
+/// - [`decision`](Replicator::decision) withholds replies, since it cannot tell whose they are.
+///   Proposing the frame again returns the reply to its owner.
+/// - Subscriptions deliver only the frames that the principal may watch.
+///
+/// All other methods are forwarded **without a check**. The server that owns the connection must
+/// authorize them, and all reads.
+#[derive(Debug)]
+pub struct Caller {
+    replicator: Arc<dyn Replicator>,
+    shards: Shards,
+    principal: Arc<str>,
+    /// Whether the caller is the program that embeds the node.
+    is_embedded: bool,
+    /// Whether other nodes believe this node about the name of a principal.
+    is_believed: OnceLock<bool>,
+}
+
+impl Caller {
+    /// Creates the replicator of a remote principal. `shards` must belong to `replicator`.
+    pub fn new(replicator: Arc<dyn Replicator>, shards: &Shards, principal: &str) -> Self {
+        Self {
+            replicator: replicator.unprivileged().unwrap_or(replicator),
+            shards: shards.clone(),
+            principal: principal.into(),
+            is_embedded: false,
+            is_believed: OnceLock::new(),
+        }
+    }
+
+    /// Creates the replicator of the program that embeds the node, which acts as [`ROOT`].
+    pub fn embedded(replicator: Arc<dyn Replicator>, shards: &Shards) -> Self {
+        Self { is_embedded: true, ..Self::new(replicator, shards, ROOT) }
+    }
+
+    /// Returns the name of the principal.
+    pub fn principal(&self) -> &str {
+        &self.principal
+    }
+
+    /// Like [`Replicator::propose`], without allocating a future.
+    ///
+    /// # Errors
+    ///
+    /// As [`Replicator::propose`]. [`ProposeError::Invalid`] may hold a [`Denial`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`Replicator::propose`].
+    #[expect(clippy::manual_async_fn, reason = "its future would hold the frame twice")]
+    pub fn submit(
+        &self,
+        frame: Frame,
+        within: Duration,
+    ) -> impl Future<Output = Result<Decision, ProposeError>> + Send {
+        async move {
+            let started = self.now();
+            // The rare steps are boxed, so that this future stays small.
+            let rest = match self.propose_once(&frame, within).await {
+                outcome if is_denied(&outcome) || is_reused(&outcome) => {
+                    Box::pin(self.reconsider(frame, outcome, started, within))
+                }
+                outcome => return outcome,
+            };
+            rest.await
+        }
+    }
+
+    /// Checks a denial or a reused id, either of which may be due to a change of the policy.
+    async fn reconsider(
+        &self,
+        frame: Frame,
+        mut outcome: Result<Decision, ProposeError>,
+        started: Instant,
+        within: Duration,
+    ) -> Result<Decision, ProposeError> {
+        let left = || within.saturating_sub(self.now() - started);
+        if is_denied(&outcome) && self.refresh(slice::from_ref(&frame), &left).await {
+            outcome = self.propose_once(&frame, left()).await;
+        }
+        if is_reused(&outcome) {
+            return Ok(self.resolve_reuse(frame, left()).await);
+        }
+        self.explain(slice::from_ref(&frame), outcome)
+    }
+
+    /// Replaces a denial if the rules were made under another kind of driver. They then deny every
+    /// write, and no grant can help.
+    fn explain<T>(
+        &self,
+        frames: &[Frame],
+        outcome: Result<T, ProposeError>,
+    ) -> Result<T, ProposeError> {
+        let is_locked_out = |frame: &Frame| {
+            let policy = self.shards.policy(&frame.shard);
+            frame.role() == FrameRole::Mutation
+                && Attributed::decode(&frame.payload).is_none()
+                && policy.is_enforced()
+                && policy.has_keys() == self.is_believed()
+        };
+        if is_denied(&outcome) && frames.iter().any(is_locked_out) {
+            let reason = Denial::lockout(self.is_believed()).message;
+            return Err(ProposeError::Invalid { reason });
+        }
+        outcome
+    }
+
+    fn propose_once(&self, frame: &Frame, within: Duration) -> Proposal<'_> {
+        match self.prepare(frame) {
+            Ok(frame) => self.replicator.propose(frame, within),
+            Err(error) => Box::pin(ready(Err(error))),
+        }
+    }
+
+    async fn propose_many_once(
+        &self,
+        frames: &[Frame],
+        within: Duration,
+    ) -> Result<Vec<Decision>, ProposeError> {
+        let frames = frames.iter().map(|frame| self.prepare(frame)).collect::<Result<_, _>>()?;
+        self.replicator.propose_many(frames, within).await
+    }
+
+    /// Returns the frame as it enters the log.
+    fn prepare(&self, frame: &Frame) -> Result<Frame, ProposeError> {
+        let refuse = |denial: Denial| ProposeError::Invalid { reason: denial.message };
+        let name = self.principal();
+        if let Some(group) = frame.shard.address()
+            && self.shards.policies.of(group).version() == 0
+        {
+            // An added group has no policy until an administrator copies it there.
+            let policy = self.shards.policies.of(GroupId::new(0));
+            policy.check_all(name, Right::Admin).map_err(refuse)?;
+        }
+        match frame.role() {
+            FrameRole::Mutation => match Attributed::decode(&frame.payload) {
+                Some(author) if author.principal != name && !self.is_embedded => {
+                    let detail = format_args!("{name} cannot write as {}", author.principal);
+                    return Err(refuse(Denial::forbidden(detail)));
+                }
+                None if self.shards.has_policy() || is_change(operation_of(&frame.payload)) => {
+                    return self.attribute(frame);
+                }
+                Some(_) | None => {}
+            },
+            // The session table is limited, and the state machine never sees these frames.
+            FrameRole::OpenSession if self.shards.has_policy() => {
+                let policy = self.shards.policy(&frame.shard);
+                if !policy.allows_any(name, Right::Write) {
+                    policy.check(name, Right::Write, &frame.shard).map_err(refuse)?;
+                }
+            }
+            FrameRole::OpenSession | FrameRole::CloseSession => {}
+        }
+        Ok(frame.clone())
+    }
+
+    /// Adds the name of the principal to a frame, if the other nodes would believe it.
+    fn attribute(&self, frame: &Frame) -> Result<Frame, ProposeError> {
+        if !self.is_believed() {
+            return Ok(frame.clone());
+        }
+        let principal = self.principal();
+        principal::check_name(principal)
+            .map_err(|error| ProposeError::Invalid { reason: error.to_string() })?;
+        let payload = Attributed { principal, signature: &[], operation: &frame.payload }.encode();
+        Ok(Frame { payload, ..frame.clone() })
+    }
+
+    fn is_believed(&self) -> bool {
+        *self.is_believed.get_or_init(|| !self.replicator.status().members_may_lie())
+    }
+
+    /// Applies all acknowledged changes of the policy, so that a lagging node does not deny a right
+    /// that was just granted. Returns `false` if that fails.
+    async fn refresh(&self, frames: &[Frame], left: &(impl Fn() -> Duration + Sync)) -> bool {
+        let shards: BTreeMap<_, _> =
+            frames.iter().map(|frame| (self.group(&frame.shard), &frame.shard)).collect();
+        for shard in shards.into_values() {
+            if self.read_barrier(shard, Consistency::Linearizable, left()).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns the decision for a frame whose id was decided with another payload.
+    ///
+    /// If the first policy appeared between two attempts, only one of them carried the principal.
+    /// Proposing both forms finds that decision. The id is taken, so neither is applied again.
+    async fn resolve_reuse(&self, frame: Frame, within: Duration) -> Decision {
+        let is_plain = Attributed::decode(&frame.payload).is_none();
+        if !(self.shards.has_policy() && is_plain && self.is_believed()) {
+            return Decision::Reject(Rejection::IdReused);
+        }
+        let Ok(attributed) = self.attribute(&frame) else { return Decision::Timeout };
+        let started = self.now();
+        match self.replicator.propose(attributed, within).await {
+            Ok(Decision::Reject(Rejection::IdReused)) => {}
+            outcome => return outcome.unwrap_or(Decision::Timeout),
+        }
+        let policy = self.shards.policy(&frame.shard);
+        let may_read = policy.allows(&self.principal, Right::Read, &frame.shard);
+        let left = within.saturating_sub(self.now() - started);
+        let decision = self.replicator.propose(frame, left).await.unwrap_or(Decision::Timeout);
+        if may_read { decision } else { without_reply(decision) }
+    }
+}
+
+fn is_denied<T>(outcome: &Result<T, ProposeError>) -> bool {
+    matches!(outcome, Err(ProposeError::Invalid { reason }) if Denial::from_reason(reason).is_some())
+}
+
+const fn is_reused(outcome: &Result<Decision, ProposeError>) -> bool {
+    matches!(outcome, Ok(Decision::Reject(Rejection::IdReused)))
+}
+
+/// Removes what a decision reveals about a namespace.
+fn without_reply(mut decision: Decision) -> Decision {
+    match &mut decision {
+        Decision::Accept(commit) => commit.reply = Reply::Forgotten,
+        Decision::Reject(Rejection::Refused { reason }) => *reason = "forgotten".into(),
+        Decision::Reject(_) | Decision::Timeout | Decision::Undecided => {}
+    }
+    decision
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Replicator for Caller {
+    // Not an `async fn`, so that an embedded node without a policy allocates no second future.
+    fn propose<'life0, 'async_trait>(
+        &'life0 self,
+        frame: Frame,
+        within: Duration,
+    ) -> Proposal<'async_trait>
+    where
+        'life0: 'async_trait,
+        Self: 'async_trait,
+    {
+        if self.is_embedded && !self.shards.has_policy() && !is_change(operation_of(&frame.payload))
+        {
+            return self.replicator.propose(frame, within);
+        }
+        Box::pin(self.submit(frame, within))
+    }
+
+    async fn propose_many(
+        &self,
+        frames: Vec<Frame>,
+        within: Duration,
+    ) -> Result<Vec<Decision>, ProposeError> {
+        if self.is_embedded && !self.shards.has_policy() {
+            return self.replicator.propose_many(frames, within).await;
+        }
+        let started = self.now();
+        let left = || within.saturating_sub(self.now() - started);
+        let mut outcome = self.propose_many_once(&frames, within).await;
+        if is_denied(&outcome) && self.refresh(&frames, &left).await {
+            outcome = self.propose_many_once(&frames, left()).await;
+        }
+        let mut decisions = self.explain(&frames, outcome)?;
+        for (decision, frame) in decisions.iter_mut().zip(frames) {
+            if matches!(decision, Decision::Reject(Rejection::IdReused)) {
+                *decision = self.resolve_reuse(frame, left()).await;
+            }
+        }
+        Ok(decisions)
+    }
+
+    async fn decision(
+        &self,
+        shard: &ShardKey,
+        id: FrameId,
+        within: Duration,
+    ) -> Result<Decision, ReadError> {
+        let decision = self.replicator.decision(shard, id, within).await?;
+        let policy = self.shards.policy(shard);
+        if policy.allows_all(&self.principal, Right::Admin) {
+            Ok(decision)
+        } else if policy.allows(&self.principal, Right::Write, shard) {
+            Ok(without_reply(decision))
+        } else {
+            Err(ReadError::Forgotten)
+        }
+    }
+
+    async fn subscribe(
+        &self,
+        scope: Scope,
+        from: Cursor,
+        handler: Arc<dyn Handler>,
+    ) -> Result<Subscription, SubscribeError> {
+        let (shards, principal) = (self.shards.clone(), Arc::clone(&self.principal));
+        let subscriber = Arc::new(Subscriber { handler, shards, principal });
+        self.replicator.subscribe(scope, from, subscriber).await
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        self.replicator.history_id(within).await
+    }
+
+    async fn read_barrier(
+        &self,
+        shard: &ShardKey,
+        level: Consistency,
+        within: Duration,
+    ) -> Result<Position, ReadError> {
+        self.replicator.read_barrier(shard, level, within).await
+    }
+
+    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
+        self.replicator.pinned(shard).await
+    }
+
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        self.replicator.checkpoint(within).await
+    }
+
+    async fn backup(
+        &self,
+        request: BackupRequest,
+        within: Duration,
+    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
+        self.replicator.backup(request, within).await
+    }
+
+    fn group(&self, shard: &ShardKey) -> GroupId {
+        self.replicator.group(shard)
+    }
+
+    fn status(&self) -> Status {
+        self.replicator.status()
+    }
+
+    fn group_status(&self, group: GroupId) -> Option<quorate_replicator::GroupStatus> {
+        self.replicator.group_status(group)
+    }
+
+    fn newest_protocol(&self) -> Option<u8> {
+        self.replicator.newest_protocol()
+    }
+
+    fn health(&self) -> Health {
+        self.replicator.health()
+    }
+
+    fn metrics(&self) -> Metrics {
+        self.replicator.metrics()
+    }
+
+    fn end_session(&self, close: Frame) {
+        self.replicator.end_session(close);
+    }
+
+    fn now(&self) -> Instant {
+        self.replicator.now()
+    }
+
+    fn poll_budget(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.replicator.poll_budget(context)
+    }
+
+    fn signer(&self) -> io::Result<Option<Signer>> {
+        self.replicator.signer()
+    }
+
+    fn unprivileged(&self) -> Option<Arc<dyn Replicator>> {
+        self.is_embedded.then(|| Arc::clone(&self.replicator))
+    }
+
+    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
+        self.replicator.decided(group, index).await
+    }
+
+    async fn member_batches(
+        &self,
+        group: GroupId,
+        after: u64,
+    ) -> Result<Vec<DecidedBatch>, ReadError> {
+        self.replicator.member_batches(group, after).await
+    }
+
+    async fn change_members(
+        &self,
+        change: MemberChange,
+        within: Duration,
+    ) -> Result<(), AdminError> {
+        self.replicator.change_members(change, within).await
+    }
+
+    async fn transfer(
+        &self,
+        group: GroupId,
+        to: NodeId,
+        within: Duration,
+    ) -> Result<(), AdminError> {
+        self.replicator.transfer(group, to, within).await
+    }
+
+    async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        self.replicator.campaign(group, within).await
+    }
+
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        self.replicator.compare_state(group, within).await
+    }
+
+    fn events(&self) -> EventStream {
+        self.replicator.events()
+    }
+
+    async fn close(&self) -> Result<(), CloseError> {
+        self.replicator.close().await
+    }
+}

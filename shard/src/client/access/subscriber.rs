@@ -1,0 +1,115 @@
+//! Shows a subscriber the frames that it may see, as their clients wrote them.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use quorate_replicator::{Accepted, Cursor, Handler, HandlerError, SessionId};
+
+use crate::Shards;
+use crate::access::policy::Policy;
+use crate::access::right::Right;
+use crate::access::wire::{Attributed, is_change, operation_of, without_principal};
+use crate::extension::idempotency::replies::for_subscriber;
+use crate::moves::step::is_step;
+
+/// Wraps the handler of a principal.
+#[derive(Debug)]
+pub(super) struct Subscriber {
+    pub(super) handler: Arc<dyn Handler>,
+    pub(super) shards: Shards,
+    pub(super) principal: Arc<str>,
+}
+
+impl Subscriber {
+    fn visible(&self, accepted: &Accepted, policy: &Policy) -> Option<Accepted> {
+        let mut frame = without_principal(&accepted.frame).into_owned();
+        if !policy.allows_all(&self.principal, Right::Admin) {
+            let may_watch = policy.allows(&self.principal, Right::Watch, &frame.shard);
+            if !may_watch || is_change(&frame.payload) || is_step(&frame.payload) {
+                return None;
+            }
+            let author = Attributed::decode(&accepted.frame.payload);
+            if author.is_none_or(|author| author.principal != &*self.principal) {
+                // The id of a session is enough to close it, and its key reveals the id.
+                frame.id.session = SessionId::new([0; 16]);
+                frame.signed = None;
+            }
+        }
+        Some(Accepted { position: accepted.position, frame })
+    }
+
+    /// `cursor` is `None` if the replicator passes none.
+    async fn deliver(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        cursor: Option<&Cursor>,
+    ) -> Result<(), HandlerError> {
+        // A frame can have a signed principal or an idempotency key even if there is no policy.
+        let is_plain =
+            |it: &Accepted| operation_of(&it.frame.payload).len() == it.frame.payload.len();
+        if batch.is_empty() || !self.shards.has_policy() && batch.iter().all(is_plain) {
+            return self.forward(batch, replies, cursor).await;
+        }
+        // The frames of a batch belong to one group.
+        let policy = self.shards.policy(&batch[0].frame.shard);
+        let visible = |(at, accepted)| Some((at, self.visible(accepted, &policy)?));
+        let (indexes, frames): (Vec<usize>, Vec<_>) =
+            batch.iter().enumerate().filter_map(visible).unzip();
+        // A reply can contain values that its frame did not write.
+        let may_read = |it: &Accepted| policy.allows(&self.principal, Right::Read, &it.frame.shard);
+        let replies: Option<Vec<_>> = replies
+            .filter(|_| frames.iter().all(may_read))
+            .map(|replies| indexes.iter().map(|at| for_subscriber(&replies[*at])).collect());
+        self.forward(&frames, replies.as_deref(), cursor).await
+    }
+
+    async fn forward(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        cursor: Option<&Cursor>,
+    ) -> Result<(), HandlerError> {
+        match (replies, cursor) {
+            (_, Some(cursor)) => self.handler.handle_with_cursor(batch, replies, cursor).await,
+            _ if batch.is_empty() => Ok(()),
+            (Some(replies), None) => self.handler.handle_with_replies(batch, replies).await,
+            (None, None) => self.handler.handle(batch).await,
+        }
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Handler for Subscriber {
+    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+        self.deliver(batch, None, None).await
+    }
+
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        cursor: &Cursor,
+    ) -> Result<(), HandlerError> {
+        self.deliver(batch, replies, Some(cursor)).await
+    }
+
+    fn wants_replies(&self) -> bool {
+        self.handler.wants_replies()
+    }
+
+    fn omits_voids(&self) -> bool {
+        // The subscribers of a database expect only its commands.
+        self.handler.omits_voids() || self.shards.guards_database()
+    }
+
+    async fn handle_with_replies(
+        &self,
+        batch: &[Accepted],
+        replies: &[Bytes],
+    ) -> Result<(), HandlerError> {
+        self.deliver(batch, Some(replies), None).await
+    }
+}

@@ -1,0 +1,89 @@
+//! The bound on the [retained changes](super::retained) of a group, which drops the oldest first.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, PoisonError};
+
+use crate::Table;
+use crate::rows::row::Row;
+use crate::store::changes::Write;
+use crate::store::changes::history_budget::HistoryBudget;
+use crate::store::changes::retained::{Retained, Version};
+use crate::store::shard::{Shard, State};
+
+/// The rows that one operation replaces may take `1 / REPLACED_PART` of the limit. A bulk delete of
+/// large values would otherwise displace all history, including its own changes.
+const REPLACED_PART: u64 = 16;
+
+/// The order and total size of the versions that the shards of a group retain.
+#[derive(Debug, Default)]
+pub(crate) struct Retention {
+    budget: HistoryBudget,
+    bytes: u64,
+    /// Runs of consecutive versions of one shard with their bytes, oldest first.
+    runs: VecDeque<(Arc<Shard>, u64)>,
+}
+
+impl Retention {
+    pub(crate) fn new(budget: HistoryBudget) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
+    pub(crate) fn budget(&self) -> &HistoryBudget {
+        &self.budget
+    }
+
+    /// Retains the writes of a shard's newest revision to watched tables, and takes their `before`.
+    pub(crate) fn add(
+        &mut self,
+        shard: &Arc<Shard>,
+        state: &mut State,
+        tables: &[Table],
+        writes: &mut [Write],
+    ) {
+        let bytes_max = self.budget.group_bytes_max();
+        if bytes_max == 0 {
+            return;
+        }
+        let revision = state.revision;
+        let replaced: usize = writes.iter().flat_map(|write| &write.before).map(Row::len).sum();
+        let keeps_replaced = replaced as u64 <= bytes_max / REPLACED_PART;
+        if !keeps_replaced {
+            state.retained.cannot_undo(revision);
+        }
+        let mut bytes = 0;
+        for write in writes.iter_mut().filter(|write| write.is_watched(tables)) {
+            let before = write.before.take().filter(|_| keeps_replaced);
+            let after = write.after.clone();
+            bytes += state.retained.push(Version { revision, table: write.table, before, after });
+        }
+        self.bytes += bytes;
+        match self.runs.back_mut() {
+            Some((last, run_bytes)) if Arc::ptr_eq(last, shard) => *run_bytes += bytes,
+            _ if bytes > 0 => self.runs.push_back((Arc::clone(shard), bytes)),
+            _ => {}
+        }
+    }
+
+    /// Drops all versions of a shard, which would have a gap if it returned from another group.
+    pub(crate) fn forget(&mut self, shard: &Arc<Shard>, state: &mut State) {
+        state.retained = Retained::default();
+        self.runs.retain(|(other, _)| !Arc::ptr_eq(other, shard));
+        self.bytes = self.runs.iter().map(|(_, bytes)| bytes).sum();
+    }
+
+    /// Drops the oldest versions that exceed the limit. The caller must not hold a shard lock.
+    pub(crate) fn trim(&mut self) {
+        let bytes_max = self.budget.claim(self.bytes);
+        while self.bytes > bytes_max {
+            let (shard, run_bytes) = self.runs.front_mut().expect("each version is in a run");
+            let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
+            let freed = state.retained.drop_oldest((self.bytes - bytes_max).min(*run_bytes));
+            drop(state);
+            *run_bytes -= freed;
+            self.bytes -= freed;
+            if *run_bytes == 0 {
+                self.runs.pop_front();
+            }
+        }
+    }
+}
