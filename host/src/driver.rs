@@ -7,7 +7,7 @@ use quorate_engine::{CheckpointJob, CoreConfig, HandOver, HostCore, Start};
 use quorate_replicator::{Capabilities, Env, GroupId, NodeId, OpenError};
 use quorate_storage::{CheckpointMeta, Record, Recovered};
 
-use crate::waiters::{NoResponders, Waiters};
+use crate::threads::waiters::{NoResponders, Waiters};
 
 /// A driver together with its settings. The host calls it only to open a group.
 pub(crate) trait ConfiguredDriver {

@@ -14,73 +14,37 @@
 //! 2. The core's writes reach the log in order, or the group stops.
 //! 3. Closing stops the threads in the order of the arrows and releases the data directory last.
 
-mod added_groups;
-mod appliers;
-mod backup;
-mod build_id;
-mod carried;
-mod command;
+mod calls;
 mod config;
-mod consent;
-mod damage;
-mod databases;
 mod deprecated;
-mod disk_speed;
+mod disk;
 mod driver;
-mod edits;
-mod evidence;
-mod files;
-mod generated_key;
-mod group_slot;
 mod hosted;
-mod inbox;
-mod leaders;
-mod listeners;
-mod lockstep;
-mod meter;
-mod network;
-mod node;
-mod notes;
 mod offline;
-mod overflow;
-mod peer_notes;
-mod peer_reports;
-mod pinned;
-mod placement;
-mod proved;
-mod read_threads;
-mod recovery;
-mod rehearse;
-mod repair;
-mod restore;
-mod room;
+mod peers;
 mod rounds;
-mod routing;
-mod runtime_time;
-mod schedule;
-mod scratch;
-mod shared;
-mod siblings;
-mod snapshots;
-mod spreads;
 mod start;
-mod stepped_jobs;
-mod subscriber;
-mod subscription_control;
-mod switch;
-mod sync;
-mod verify;
-mod waiters;
-mod watchdog;
-mod workers;
+mod threads;
 
 pub use config::HostConfig;
-pub use damage::damaged_node::DamagedNode;
-pub use databases::MakeMachine;
 pub use deprecated::*;
-pub use hosted::Hosted;
+pub use disk::damage::damaged_node::DamagedNode;
+pub use disk::databases::MakeMachine;
 #[doc(hidden)]
-pub use notes::Notes;
+pub use disk::notes::Notes;
+pub use hosted::Hosted;
+pub use offline::rehearse::{Rehearsal, RehearsalReport};
+#[doc(hidden)]
+pub use offline::repair::{repair, undo_repair};
+pub use offline::restore::{GroupRestored, RestoreInput, RestoreReport};
+pub use offline::switch::{
+    DataDirInfo, GroupSwitched, PendingSwitch, SwitchError, SwitchOptions, SwitchReport,
+    data_dir_info,
+};
+pub use offline::verify::VerifyReport;
+pub use peers::snapshots::{
+    OnSnapshot, SnapshotDirection, SnapshotProgress, SnapshotReport, Snapshots, SnapshotsConfig,
+};
 pub use quorate_engine::{
     CheckpointPolicy, Difference, DifferenceKind, MomentFilter, ProtocolVersion, ReplayedFrame,
     ReplayedOutcome, Retain, SessionLimits,
@@ -88,15 +52,3 @@ pub use quorate_engine::{
 #[doc(hidden)]
 pub use quorate_storage::shell_word;
 pub use quorate_storage::{Disk, LogConfig};
-pub use rehearse::{Rehearsal, RehearsalReport};
-#[doc(hidden)]
-pub use repair::{repair, undo_repair};
-pub use restore::{GroupRestored, RestoreInput, RestoreReport};
-pub use snapshots::{
-    OnSnapshot, SnapshotDirection, SnapshotProgress, SnapshotReport, Snapshots, SnapshotsConfig,
-};
-pub use switch::{
-    DataDirInfo, GroupSwitched, PendingSwitch, SwitchError, SwitchOptions, SwitchReport,
-    data_dir_info,
-};
-pub use verify::VerifyReport;

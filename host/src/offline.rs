@@ -1,4 +1,13 @@
-//! The inputs of work on the data directory of a stopped node.
+//! Work on the data directory of a stopped node. This file has the inputs of all such work.
+
+pub(crate) mod consent;
+pub(crate) mod recovery;
+pub(crate) mod rehearse;
+pub(crate) mod repair;
+pub(crate) mod restore;
+pub(crate) mod siblings;
+pub(crate) mod switch;
+pub(crate) mod verify;
 
 use std::time::Duration;
 
@@ -7,11 +16,11 @@ use quorate_replicator::{Env, GroupId, NodeId, OpenError, StateMachine};
 use quorate_storage::{DataDir, DataMode};
 
 use crate::HostConfig;
-use crate::databases::{MakeMachine, open_copy, open_stopped};
+use crate::disk::databases::{MakeMachine, open_copy, open_stopped};
+use crate::disk::files::Purpose;
 use crate::driver::ConfiguredDriver;
-use crate::files::Purpose;
-use crate::siblings::machines;
-use crate::waiters::NoResponders;
+use crate::offline::siblings::machines;
+use crate::threads::waiters::NoResponders;
 
 /// How many bytes of the log are read at a time.
 pub(crate) const READ_BYTES: usize = 4 << 20;

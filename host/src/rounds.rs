@@ -4,14 +4,22 @@
 //! A round never waits for the network, and waits for the disk only to handle a mistake of the
 //! application. The inbox decides which thread runs a round.
 
+pub(crate) mod added_groups;
 mod closing;
 mod commands;
 mod damaged_log;
 mod disk_space;
 mod effects;
+pub(crate) mod evidence;
+pub(crate) mod group_slot;
+pub(crate) mod leaders;
 mod leadership;
+pub(crate) mod meter;
+pub(crate) mod peer_reports;
 mod peers;
+pub(crate) mod schedule;
 mod shutdown;
+pub(crate) mod spreads;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,27 +28,27 @@ use std::time::Duration;
 use quorate_engine::{Backlog, Fetch, SharedLinks, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 
-use crate::added_groups::AddedGroups;
-use crate::appliers::Appliers;
-use crate::command::{Command, ForGroup};
-use crate::disk_speed::DiskSpeed;
-use crate::edits::Edits;
-use crate::evidence::EvidenceLog;
-use crate::files::{Files, LogSide};
-use crate::group_slot::GroupSlot;
-use crate::inbox::{Consumer, Round};
-use crate::leaders::Leaders;
-use crate::meter::Meter;
-use crate::network::Network;
-use crate::notes::Notes;
-use crate::peer_reports::PeerReports;
-use crate::room::{Room, Shortages};
-use crate::runtime_time::RuntimeTime;
-use crate::schedule::Schedule;
-use crate::shared::Shared;
-use crate::spreads::{Groups, Spreads};
-use crate::watchdog::Watchdog;
-use crate::workers::{CheckpointWork, CloseDeadline, FetchJob, Worker};
+use crate::disk::edits::Edits;
+use crate::disk::files::{Files, LogSide};
+use crate::disk::notes::Notes;
+use crate::disk::room::{Room, Shortages};
+use crate::peers::disk_speed::DiskSpeed;
+use crate::peers::network::Network;
+use crate::rounds::added_groups::AddedGroups;
+use crate::rounds::evidence::EvidenceLog;
+use crate::rounds::group_slot::GroupSlot;
+use crate::rounds::leaders::Leaders;
+use crate::rounds::meter::Meter;
+use crate::rounds::peer_reports::PeerReports;
+use crate::rounds::schedule::Schedule;
+use crate::rounds::spreads::{Groups, Spreads};
+use crate::threads::appliers::Appliers;
+use crate::threads::command::{Command, ForGroup};
+use crate::threads::inbox::{Consumer, Round};
+use crate::threads::runtime_time::RuntimeTime;
+use crate::threads::shared::Shared;
+use crate::threads::watchdog::Watchdog;
+use crate::threads::workers::{CheckpointWork, CloseDeadline, FetchJob, Worker};
 
 /// How often to check whether the log takes writes again.
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -14,40 +14,41 @@ use quorate_replicator::{
 use quorate_storage::{Body, Entry, Group, Index, Scrubber};
 use tokio::runtime::Handle;
 
-use crate::added_groups::AddedGroups;
-use crate::appliers::Appliers;
-use crate::backup::Backups;
-use crate::command::{Command, ForGroup};
-use crate::damage::marker;
-use crate::damage::quorum_query::Answerer;
-use crate::damage::scrub::{Scrub, Scrubbing, Sources};
-use crate::databases::open_copy;
-use crate::disk_speed::DiskSpeed;
+use crate::HostConfig;
+use crate::calls::backup::Backups;
+use crate::calls::node::HostNode;
+use crate::calls::routing::Routing;
+use crate::disk::damage::marker;
+use crate::disk::damage::quorum_query::Answerer;
+use crate::disk::damage::scrub::{Scrub, Scrubbing, Sources};
+use crate::disk::databases::open_copy;
+use crate::disk::edits::{Edits, Found, checkpoint_of};
+use crate::disk::files::{self, Files, Purpose};
+use crate::disk::notes::Notes;
+use crate::disk::room::{Room, Shortages};
 use crate::driver::ConfiguredDriver;
-use crate::edits::{Edits, Found, checkpoint_of};
-use crate::evidence::EvidenceLog;
-use crate::files::{self, Files, Purpose};
-use crate::group_slot::GroupSlot;
-use crate::inbox::Inbox;
-use crate::leaders::Leaders;
-use crate::meter::Meter;
-use crate::network::Network;
-use crate::node::HostNode;
-use crate::notes::Notes;
-use crate::peer_reports::PeerReports;
-use crate::placement::Placement;
-use crate::room::{Room, Shortages};
+use crate::offline::siblings::machines;
+use crate::peers::disk_speed::DiskSpeed;
+use crate::peers::network::Network;
+use crate::peers::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
 use crate::rounds::Rounds;
-use crate::routing::Routing;
-use crate::runtime_time::RuntimeTime;
-use crate::schedule::Schedule;
-use crate::shared::Shared;
-use crate::siblings::machines;
-use crate::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
-use crate::spreads::Spreads;
-use crate::watchdog::Watchdog;
-use crate::workers::CloseDeadline;
-use crate::{HostConfig, lockstep, workers};
+use crate::rounds::added_groups::AddedGroups;
+use crate::rounds::evidence::EvidenceLog;
+use crate::rounds::group_slot::GroupSlot;
+use crate::rounds::leaders::Leaders;
+use crate::rounds::meter::Meter;
+use crate::rounds::peer_reports::PeerReports;
+use crate::rounds::schedule::Schedule;
+use crate::rounds::spreads::Spreads;
+use crate::threads::appliers::Appliers;
+use crate::threads::command::{Command, ForGroup};
+use crate::threads::inbox::Inbox;
+use crate::threads::placement::Placement;
+use crate::threads::runtime_time::RuntimeTime;
+use crate::threads::shared::Shared;
+use crate::threads::watchdog::Watchdog;
+use crate::threads::workers::CloseDeadline;
+use crate::threads::{lockstep, workers};
 
 /// Opens the data directory, recovers its state, and starts the threads.
 pub(crate) fn start(
@@ -144,8 +145,8 @@ pub(crate) fn start(
         core.enable_jobs();
         if !inbox.is_lockstep() {
             // Unknown builds differ from all others.
-            core.set_build(crate::build_id::BUILD.unwrap_or(seed));
-            core.run_reads_with(crate::read_threads::run);
+            core.set_build(crate::disk::build_id::BUILD.unwrap_or(seed));
+            core.run_reads_with(crate::threads::read_threads::run);
         }
         core.set_approval(note.panic.as_ref().and_then(|_| notes.approval(group)));
         core.enable_notes(note);

@@ -6,13 +6,13 @@ use std::time::Duration;
 use quorate_engine::Packet;
 
 use super::Rounds;
-use crate::command::{Command, ForGroup};
-use crate::edits::Found;
-use crate::group_slot::GroupSlot;
-use crate::peer_reports::Report;
-use crate::room::Room;
-use crate::snapshots::SnapshotReport;
-use crate::spreads::Groups;
+use crate::disk::edits::Found;
+use crate::disk::room::Room;
+use crate::peers::snapshots::SnapshotReport;
+use crate::rounds::group_slot::GroupSlot;
+use crate::rounds::peer_reports::Report;
+use crate::rounds::spreads::Groups;
+use crate::threads::command::{Command, ForGroup};
 
 impl Rounds {
     /// Stops a group that has just restored a snapshot which this program must not use.

@@ -1,11 +1,11 @@
-//! The step of a round that performs the decisions of the [room](crate::room).
+//! The step of a round that performs the decisions of the [room](crate::disk::room).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Rounds;
-use crate::room::Shortage;
-use crate::workers::CheckpointWork;
+use crate::disk::room::Shortage;
+use crate::threads::workers::CheckpointWork;
 
 impl Rounds {
     /// Shares out the disk if that is due, tells the cores whether it is full, and retries the

@@ -6,8 +6,8 @@ use quorate_engine::{Duties, MachineJob};
 use quorate_replicator::Event;
 
 use super::Rounds;
-use crate::group_slot::GroupSlot;
-use crate::workers::CheckpointWork;
+use crate::rounds::group_slot::GroupSlot;
+use crate::threads::workers::CheckpointWork;
 
 /// How long a job may wait for a query while the node stays ready. Clients leave a node that is not
 /// ready, and would run their query again at the next one.

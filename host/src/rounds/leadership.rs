@@ -6,13 +6,13 @@ use std::time::Duration;
 use quorate_replicator::{GroupStatus, NodeId};
 
 use super::Rounds;
-use crate::disk_speed::SlowDisk;
-use crate::network::Network;
-use crate::room::Shortage;
+use crate::disk::room::Shortage;
+use crate::peers::disk_speed::SlowDisk;
+use crate::peers::network::Network;
 
 impl Rounds {
-    /// Judges the [speed of the disk](crate::disk_speed), publishes the result, and gives up the
-    /// groups that another node would lead better.
+    /// Judges the [speed of the disk](crate::peers::disk_speed), publishes the result, and gives up
+    /// the groups that another node would lead better.
     pub(super) fn check_disk_speed(&mut self) {
         if self.shortages.own != Shortage::None {
             self.disk_speed.excuse();

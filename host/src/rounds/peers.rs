@@ -7,9 +7,9 @@ use quorate_engine::engine::Input;
 use quorate_replicator::NodeId;
 
 use super::Rounds;
-use crate::overflow::Congestion;
-use crate::peer_reports::Report;
-use crate::room::Shortage;
+use crate::disk::room::Shortage;
+use crate::peers::overflow::Congestion;
+use crate::rounds::peer_reports::Report;
 
 impl Rounds {
     /// Notifies the cores if the process was frozen, before any of them reads its clock.

@@ -3,7 +3,7 @@
 use quorate_engine::catch_panic;
 
 use super::Rounds;
-use crate::workers::Worker;
+use crate::threads::workers::Worker;
 
 impl Rounds {
     /// Shuts the node down in order and publishes the outcome, including any earlier fault.

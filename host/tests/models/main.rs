@@ -5,15 +5,15 @@
 //! here. A missing wake-up or check causes a deadlock or a wrong answer under some schedule.
 
 #[allow(dead_code, reason = "an inbox in lockstep has no threads to interleave")]
-#[path = "../../src/inbox.rs"]
+#[path = "../../src/threads/inbox.rs"]
 mod inbox;
-#[path = "../../src/listeners.rs"]
+#[path = "../../src/calls/listeners.rs"]
 mod listeners;
-#[path = "../../src/placement.rs"]
+#[path = "../../src/threads/placement.rs"]
 mod placement;
-#[path = "../../src/subscriber.rs"]
+#[path = "../../src/calls/subscriber.rs"]
 mod subscriber;
-#[path = "../../src/subscription_control.rs"]
+#[path = "../../src/calls/subscription_control.rs"]
 mod subscription_control;
 
 mod answers;
@@ -21,7 +21,15 @@ mod handover;
 mod rounds;
 mod runners;
 
-/// Replaces `src/sync.rs`.
+/// The paths under which the modules above import each other.
+mod calls {
+    pub(crate) use crate::{routing, subscription_control};
+}
+mod threads {
+    pub(crate) use crate::{command, inbox, placement, sync, waiters};
+}
+
+/// Replaces `src/threads/sync.rs`.
 mod sync {
     pub(crate) use shuttle::sync::{Condvar, Mutex, MutexGuard, PoisonError};
     pub(crate) use shuttle::thread;
@@ -47,7 +55,7 @@ mod sync {
     }
 }
 
-/// Replaces `src/command.rs` with the commands that the models use.
+/// Replaces `src/threads/command.rs` with the commands that the models use.
 mod command {
     use quorate_engine::SubscriptionId;
     use tokio::sync::oneshot;
@@ -66,7 +74,8 @@ mod command {
     }
 }
 
-/// Replaces `src/routing.rs` with the end condition of a subscription, which the models never set.
+/// Replaces `src/calls/routing.rs` with the end condition of a subscription, which the models never
+/// set.
 mod routing {
     #[derive(Debug)]
     pub(crate) enum Departure {}
@@ -78,7 +87,7 @@ mod routing {
     }
 }
 
-/// Replaces `src/waiters.rs` with the events for a subscription's task.
+/// Replaces `src/threads/waiters.rs` with the events for a subscription's task.
 mod waiters {
     use quorate_engine::{Chunk, SubscriptionEndReason};
 

@@ -1,0 +1,246 @@
+//! Passes proposals to the groups, and waits for their decisions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_engine::HashedFrame;
+use quorate_replicator::{Consistency, Decision, Frame, ProposeError, Resource};
+use tokio::sync::oneshot;
+use tracing::{field, trace_span};
+
+use super::HostNode;
+use crate::threads::command::{Command, ForGroup, SpreadPart};
+use crate::threads::inbox::Refused;
+use crate::threads::waiters::{ProposeManyAnswer, Timed};
+
+/// The pause after which a proposal checks whether the move of its namespace has ended. It doubles
+/// up to the maximum, since most moves are short, and many proposals may wait for a long one.
+const MOVE_PAUSE_FIRST: Duration = Duration::from_millis(2);
+const MOVE_PAUSE_MAX: Duration = Duration::from_millis(40);
+
+/// The pause after which a proposal checks whether a checkpoint has made room for it.
+const ROOM_PAUSE: Duration = Duration::from_millis(20);
+
+impl HostNode {
+    /// Repeats a proposal that finds no room, unless the shortage outlasts the next checkpoint.
+    /// Callers that write faster than the disk takes checkpoints are thus slowed down.
+    pub(super) async fn waiting_for_room<T, F: Future<Output = Result<T, ProposeError>>>(
+        &self,
+        within: Duration,
+        propose: impl Fn(Duration) -> F,
+    ) -> Result<T, ProposeError> {
+        let deadline = self.deadline(within);
+        let left = || deadline.saturating_sub(self.clock.now());
+        loop {
+            let answer = propose(left()).await;
+            if !matches!(answer, Err(ProposeError::StorageFull)) {
+                return answer;
+            }
+            loop {
+                let (is_full, awaits_checkpoint) = {
+                    let status = self.shared.status_cache();
+                    (status.full, status.awaits_checkpoint && !status.closing)
+                };
+                if !is_full && !left().is_zero() {
+                    break;
+                }
+                if !awaits_checkpoint || left() <= ROOM_PAUSE || !self.sleep(ROOM_PAUSE).await {
+                    return answer;
+                }
+            }
+        }
+    }
+
+    /// Returns `false` if the node's runtime has ended. The caller may be outside of any runtime.
+    async fn sleep(&self, pause: Duration) -> bool {
+        self.runtime.spawn(async move { tokio::time::sleep(pause).await }).await.is_ok()
+    }
+
+    pub(super) async fn propose_frame(
+        &self,
+        mut frame: Frame,
+        within: Duration,
+    ) -> Result<Decision, ProposeError> {
+        let _span =
+            trace_span!(target: "quorate::frame", "propose", node = %self.node, frame = %frame.id);
+        let (began, deadline) = self.begin_call(within);
+        let group = self.group_index(&frame.shard);
+        if self.meets_move(&frame) {
+            if !Box::pin(self.await_move(&frame, (began, deadline))).await? {
+                return Ok(Decision::Timeout);
+            }
+            // Subscribers get this frame, and released clients cannot decode an address.
+            frame.shard.clear_address();
+        }
+        self.admits(group, std::slice::from_ref(&frame))?;
+        let answer = self.enqueue(group, |sender| {
+            // Hash a large frame on the caller's thread too.
+            ForGroup::Propose(HashedFrame::lazy(frame), deadline, Timed { sender, began })
+        });
+        let answer = answer.map_err(|refused| self.propose_refused(refused))?;
+        let Some(answer) = self.watchdog.wait(answer, deadline).await else {
+            return Ok(Decision::Timeout);
+        };
+        answer.unwrap_or(Err(ProposeError::Closed { submitted: true }))
+    }
+
+    pub(super) async fn propose_frames(
+        &self,
+        mut frames: Vec<Frame>,
+        within: Duration,
+    ) -> Result<Vec<Decision>, ProposeError> {
+        let _span = trace_span!(
+            target: "quorate::frame",
+            "propose",
+            node = %self.node,
+            frame = frames.first().map(|first| field::display(first.id)),
+            frames = frames.len(),
+        );
+        let (began, deadline) = self.begin_call(within);
+        for frame in &frames {
+            if self.meets_move(frame)
+                && !Box::pin(self.await_move(frame, (began, deadline))).await?
+            {
+                return Ok(vec![Decision::Timeout; frames.len()]);
+            }
+        }
+        let group = frames.first().map_or(0, |frame| self.group_index(&frame.shard));
+        if self.groups > 1 && frames.iter().any(|frame| self.group_index(&frame.shard) != group) {
+            return self.propose_spread(frames, began, deadline).await;
+        }
+        frames.iter_mut().for_each(|frame| frame.shard.clear_address());
+        self.admits(group, &frames)?;
+        let (count, frames) = (frames.len(), frames.into_iter().map(HashedFrame::lazy).collect());
+        let propose = |sender| ForGroup::ProposeMany(frames, deadline, Timed { sender, began });
+        let answer =
+            self.enqueue(group, propose).map_err(|refused| self.propose_refused(refused))?;
+        self.decisions(answer, count, deadline).await
+    }
+
+    /// Returns whether a frame needs [`await_move`](Self::await_move) before it is proposed.
+    #[inline]
+    fn meets_move(&self, frame: &Frame) -> bool {
+        frame.shard.address().is_some() || self.routing.must_wait(frame)
+    }
+
+    /// Checks the address of a frame, and waits while its namespace is moving. Returns `false` if
+    /// the call times out.
+    async fn await_move(
+        &self,
+        frame: &Frame,
+        call: (Duration, Duration),
+    ) -> Result<bool, ProposeError> {
+        let group = self.routing.destination(&frame.shard);
+        self.readable(group)
+            .map_err(|error| ProposeError::Invalid { reason: error.to_string() })?;
+        if !self.routing.admits(frame) {
+            // The caller may have learned of the move from a node that is ahead of this one.
+            match self.barrier(group, Consistency::Linearizable, call).await {
+                Ok(_) if self.routing.admits(frame) => {}
+                Ok(_) => {
+                    let reason = format!("{} has never been in {group}", frame.shard);
+                    return Err(ProposeError::Invalid { reason });
+                }
+                // The caller's retry finds out whether the node has stopped.
+                Err(_) => return Ok(false),
+            }
+        }
+        let mut pause = MOVE_PAUSE_FIRST;
+        while self.routing.must_wait(frame) {
+            if *self.shared.closing.borrow() {
+                return Err(ProposeError::Closed { submitted: false });
+            }
+            if self.clock.now() >= call.1 {
+                return Ok(false);
+            }
+            if !self.sleep(pause).await {
+                // Without timers, the frame is rejected and proposed again until the move ends.
+                break;
+            }
+            pause = MOVE_PAUSE_MAX.min(2 * pause);
+        }
+        Ok(true)
+    }
+
+    fn propose_refused(&self, refused: Refused) -> ProposeError {
+        self.shared.status_cache().metrics.proposals_failed += 1;
+        match refused {
+            Refused::Full => ProposeError::Overloaded {
+                resource: Resource::Frames,
+                limit: self.requests_max as u64,
+            },
+            Refused::Closed => ProposeError::Closed { submitted: false },
+        }
+    }
+
+    /// Proposes frames that span several groups. Each group decides its frames in order.
+    async fn propose_spread(
+        &self,
+        frames: Vec<Frame>,
+        began: Duration,
+        deadline: Duration,
+    ) -> Result<Vec<Decision>, ProposeError> {
+        let group_indexes: Vec<_> =
+            frames.iter().map(|frame| self.group_index(&frame.shard)).collect();
+        let mut spread: BTreeMap<usize, Vec<Frame>> = BTreeMap::new();
+        for (group, mut frame) in group_indexes.iter().zip(frames) {
+            frame.shard.clear_address();
+            spread.entry(*group).or_default().push(frame);
+        }
+        for (group, frames) in &spread {
+            self.admits(*group, frames)?;
+        }
+        let (mut parts, mut answers) = (Vec::new(), Vec::new());
+        for (group, frames) in spread {
+            let (sender, answer) = oneshot::channel();
+            answers.push((group, answer, frames.len()));
+            let frames = frames.into_iter().map(HashedFrame::lazy).collect();
+            parts.push(SpreadPart { group, frames, responder: Timed { sender, began } });
+        }
+        self.shared
+            .inbox
+            .request(Command::ProposeSpread(parts, deadline))
+            .map_err(|refused| self.propose_refused(refused))?;
+        let mut answered = BTreeMap::new();
+        for (group, answer, count) in answers {
+            let answer = self.decisions(answer, count, deadline).await;
+            answered.insert(group, answer.map(Vec::into_iter));
+        }
+        if let Some(error) = refusal(answered.values().map(Result::as_ref)) {
+            return Err(error);
+        }
+        let decisions = group_indexes.iter().map(|group| match answered.get_mut(group) {
+            Some(Ok(decisions)) => decisions.next().expect("each frame has an answer"),
+            // Other frames of the call are decided, so the call as a whole cannot be refused.
+            _ => Decision::Timeout,
+        });
+        Ok(decisions.collect())
+    }
+
+    /// Waits for the decisions of `count` frames until `deadline`.
+    async fn decisions(
+        &self,
+        answer: oneshot::Receiver<ProposeManyAnswer>,
+        count: usize,
+        deadline: Duration,
+    ) -> ProposeManyAnswer {
+        match self.watchdog.wait(answer, deadline).await {
+            Some(answer) => answer.unwrap_or(Err(ProposeError::Closed { submitted: true })),
+            None => Ok(vec![Decision::Timeout; count]),
+        }
+    }
+}
+
+/// Returns the error, if any, of a call that spans several groups.
+///
+/// A caller may retry under new ids if nothing was submitted. Such an error is therefore returned
+/// only if every group refused its part.
+fn refusal<'a, T: 'a>(
+    parts: impl Iterator<Item = Result<&'a T, &'a ProposeError>> + Clone,
+) -> Option<ProposeError> {
+    let errors = || parts.clone().filter_map(Result::err);
+    let applies_to_all =
+        |error: &&ProposeError| error.may_commit() || matches!(error, ProposeError::SessionEnded);
+    let first = || errors().next().filter(|_| parts.clone().all(|part| part.is_err()));
+    errors().find(applies_to_all).or_else(first).cloned()
+}

@@ -1,0 +1,274 @@
+//! Sending snapshots.
+
+use std::future::poll_fn;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use quorate_engine::{
+    SnapshotError, SnapshotOffer, SnapshotPlan, SnapshotSource, catch_panic, holds_export,
+};
+use quorate_replicator::{BulkId, BulkOffer, BulkSource, GroupId, NodeId};
+use quorate_storage::{CheckpointError, Index, Pin};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::Instant;
+
+use super::group_side::GroupSide;
+use super::outgoing::{Outgoing, SendProgress};
+use super::report::SnapshotReport;
+use super::shared::Shared;
+
+/// The read rate of a slow disk in bytes. The receiver reads the whole snapshot back before it
+/// acknowledges the transfer.
+const READ_BACK_PER_SECOND: u64 = 16 << 20;
+
+/// See [`Snapshots::send`](super::Snapshots::send).
+pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Index, head: Bytes) {
+    let not_sent = |why: String| {
+        shared.notify(group, SnapshotReport::Sent { to, index, outcome: Err(why) });
+    };
+    let begun = shared.group(group).and_then(|side| {
+        let pin = pin(&side, index, shared.config.has_databases)?;
+        let head =
+            SnapshotOffer { group, index, head }.encode().map_err(|error| error.to_string())?;
+        Ok(Sending { side, pin, to, head, sent: Arc::default() })
+    });
+    let sending = match begun {
+        Ok(sending) => sending,
+        Err(why) => return not_sent(why),
+    };
+    let (cancel, cancelled) = oneshot::channel();
+    let sent = Arc::clone(&sending.sent);
+    let outgoing = Outgoing::new(index, Arc::clone(&sent), cancel);
+    // Do not report the replaced transfer: the engine would mistake that for this one's outcome.
+    drop(shared.state().sending.insert((group, to), outgoing));
+    let owner = Arc::clone(shared);
+    shared.spawn(async move {
+        // After a panic of the transport, the engine would wait for the outcome forever.
+        let mut running = Box::pin(sending.run(&owner));
+        let running = poll_fn(move |context| {
+            catch_panic(|| running.as_mut().poll(context))
+                .unwrap_or_else(|panic| Poll::Ready(Err(format!("the transfer panicked: {panic}"))))
+        });
+        let outcome = tokio::select! {
+            biased;
+            _ = cancelled => return,
+            outcome = running => outcome,
+        };
+        {
+            let mut state = owner.state();
+            let mine = state.sending.get(&(group, to));
+            if mine.is_some_and(|outgoing| Arc::ptr_eq(&outgoing.sent, &sent)) {
+                state.sending.remove(&(group, to));
+            }
+            match &outcome {
+                Ok(()) => drop(state.problems.remove(&(group, to))),
+                Err(why) => {
+                    // The leader tries again and again, so only the first failure is logged.
+                    if state.problems.insert((group, to), (Instant::now(), why.clone())).is_none() {
+                        tracing::warn!("a snapshot of {group} did not reach {to}: {why}");
+                    }
+                }
+            }
+        }
+        owner.notify(group, SnapshotReport::Sent { to, index, outcome });
+    });
+}
+
+/// Pins the checkpoint at `index`, which must be the newest.
+fn pin(side: &GroupSide, index: Index, is_database: bool) -> Result<Pin, String> {
+    let pin = side.store()?.pin().map_err(|error| error.to_string())?;
+    match pin {
+        // The position that replaces an expired export may have the same index.
+        Some(pin) if is_database && !holds_export(&pin.summary()) => {
+            Err("the newest checkpoint is now only the position of the database".to_owned())
+        }
+        Some(pin) if pin.meta().index == index => Ok(pin),
+        Some(pin) => Err(format!("the newest checkpoint is now at index {}", pin.meta().index)),
+        None => Err("there is no checkpoint".to_owned()),
+    }
+}
+
+/// One attempt to send a checkpoint.
+struct Sending {
+    side: Arc<GroupSide>,
+    pin: Pin,
+    to: NodeId,
+    head: Bytes,
+    sent: Arc<SendProgress>,
+}
+
+impl Sending {
+    async fn run(self, shared: &Arc<Shared>) -> Result<(), String> {
+        let Self { side, pin, to, head, sent } = self;
+        let peer = {
+            let mut state = shared.state();
+            Arc::clone(state.peers.entry(to).or_insert_with(|| Arc::new(Semaphore::new(1))))
+        };
+        let closed = "this node is closing";
+        // Acquire the peer's permit first, so that an unreachable peer cannot block the others.
+        let turn = async {
+            let peer = peer.acquire().await.map_err(|_| closed)?;
+            let send = shared.sends.acquire().await.map_err(|_| closed)?;
+            Ok::<_, String>((peer, send))
+        };
+        let stalled_after = shared.config.stalled_after;
+        let _turn: (_, _) = tokio::time::timeout(stalled_after, turn)
+            .await
+            .map_err(|_| "other snapshots are being sent; retry later".to_owned())??;
+        let plan = plan(shared, &side, &pin).await?;
+        let bytes = plan.head().bytes;
+        sent.bytes.store(bytes, Ordering::Relaxed);
+        let id = BulkId(plan.id(shared.transport.local_id()));
+        let source = Arc::new(Mutex::new(SnapshotSource::new(pin, plan)));
+        let source =
+            Arc::new(Source { source, shared: Arc::clone(shared), sent: Arc::clone(&sent) });
+        let transfer = shared.transport.send_bulk(to, BulkOffer { id, bytes, head }, source);
+        tokio::select! {
+            biased;
+            sent = transfer => sent.map_err(|error| error.to_string()),
+            () = stalled(&sent, stalled_after) => {
+                Err(format!("the transfer made no progress for {stalled_after:?}"))
+            }
+        }
+    }
+}
+
+/// Returns the plan for the pinned checkpoint, from the cache if possible.
+async fn plan(
+    shared: &Shared,
+    side: &Arc<GroupSide>,
+    pin: &Pin,
+) -> Result<Arc<SnapshotPlan>, String> {
+    let of = (side.group, pin.meta().index);
+    let (side, pin) = (Arc::clone(side), pin.clone());
+    let work = move || {
+        // Hold the lock while planning, so that concurrent transfers share one plan.
+        let mut known = side.plan.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(plan) = known.as_ref().filter(|plan| plan.is_of(&pin)) {
+            return Ok(Arc::clone(plan));
+        }
+        *known = None;
+        let plan = SnapshotPlan::new(side.group, &pin)?;
+        Ok(Arc::clone(known.insert(Arc::new(plan))))
+    };
+    shared.blocking(work).await?.map_err(|error| report_read_error(shared, of, &error))
+}
+
+/// Returns the message for a read error. A failing disk is also reported to the group, which then
+/// stops. Damage is left to the scrub, because memory may have the only copy of the state.
+fn report_read_error(
+    shared: &Shared,
+    (group, index): (GroupId, Index),
+    error: &SnapshotError,
+) -> String {
+    let cause = error.to_string();
+    let store = shared.group(group).and_then(|side| side.store());
+    if let SnapshotError::Store(CheckpointError::Faulted { .. }) = error
+        && store.is_ok_and(|it| it.damage().is_none())
+    {
+        shared.notify(group, SnapshotReport::Unreadable { index, cause: cause.clone() });
+    }
+    cause
+}
+
+/// Completes when the transfer makes no progress for `after`. Once all data is sent, it also allows
+/// time for the receiver to read it back.
+async fn stalled(sent: &SendProgress, after: Duration) {
+    let (mut done, mut moved_at) = (0, Instant::now());
+    loop {
+        let bytes = sent.bytes.load(Ordering::Relaxed);
+        let read_back = if done == bytes { bytes / READ_BACK_PER_SECOND } else { 0 };
+        tokio::time::sleep_until(moved_at + after + Duration::from_secs(read_back)).await;
+        let now = sent.done.load(Ordering::Relaxed);
+        if now == done {
+            return;
+        }
+        (done, moved_at) = (now, Instant::now());
+    }
+}
+
+/// Reads the snapshot for the transport, within the rate limit.
+struct Source {
+    source: Arc<Mutex<SnapshotSource>>,
+    shared: Arc<Shared>,
+    sent: Arc<SendProgress>,
+}
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Source").field("sent", &self.sent).finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl BulkSource for Source {
+    async fn read(&self, offset: u64, bytes_max: usize) -> Result<Bytes, String> {
+        let cached = || {
+            // Do not block: the lock is held during disk reads.
+            let source = self.source.try_lock().ok()?;
+            source.read_cached(offset, bytes_max)
+        };
+        let bytes = match cached() {
+            Some(bytes) => bytes,
+            None => {
+                let source = Arc::clone(&self.source);
+                let read = move || {
+                    let mut source = source.lock().unwrap_or_else(PoisonError::into_inner);
+                    let head = source.plan().head();
+                    let of = (head.group, head.index);
+                    source.read(offset, bytes_max).map_err(|error| (of, error))
+                };
+                let read = self.shared.blocking(read).await?;
+                read.map_err(|(of, error)| report_read_error(&self.shared, of, &error))?
+            }
+        };
+        self.shared.pace.wait(bytes.len()).await;
+        self.sent.done.store(offset + bytes.len() as u64, Ordering::Relaxed);
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicU64;
+
+    use quorate_storage::{Changes, CheckpointWrite};
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::SnapshotsConfig;
+    use crate::peers::snapshots::testing::{GROUP, meta_at, one_group};
+
+    #[tokio::test(start_paused = true)]
+    async fn receiver_gets_time_to_read_back_a_large_snapshot() {
+        let (bytes, after) = (100 * READ_BACK_PER_SECOND, Duration::from_secs(10));
+        for (done, earliest) in [(0, 10), (bytes / 2, 20), (bytes, 120)] {
+            let sent = SendProgress { done: AtomicU64::new(done), bytes: AtomicU64::new(bytes) };
+            let begun = Instant::now();
+            stalled(&sent, after).await;
+            assert_eq!(begun.elapsed().as_secs(), earliest, "{done} of {bytes}");
+        }
+    }
+
+    /// The receiver would replace the content of its database with an empty snapshot.
+    #[tokio::test]
+    async fn position_of_a_database_is_not_sent() {
+        let (reported, mut reports) = mpsc::unbounded_channel();
+        let config = SnapshotsConfig { has_databases: true, ..SnapshotsConfig::default() };
+        let report = Arc::new(move |_, report| drop(reported.send(report)));
+        let (snapshots, store, _log) = one_group(config, report);
+        let (machine_pairs, host_pairs) = (Changes::new(), Changes::new());
+        store.write(CheckpointWrite { meta: meta_at(9), machine_pairs, host_pairs }).unwrap();
+
+        snapshots.send(GROUP, NodeId::new(2), 9, Bytes::new());
+        let Ok(SnapshotReport::Sent { outcome: Err(why), .. }) = reports.try_recv() else {
+            panic!("the transfer has begun");
+        };
+        assert!(why.contains("only the position"), "{why}");
+        snapshots.close().await;
+    }
+}

@@ -1,0 +1,205 @@
+//! One group of a node: its core, and the callers and subscribers that wait for it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_engine::engine::Input;
+use quorate_engine::{Answer, Effects, HostCore, MemberList, SubscriptionId};
+
+use crate::offline::READ_BYTES;
+use crate::peers::snapshots::SnapshotReport;
+use crate::threads::command::ForGroup;
+use crate::threads::waiters::{Recipient, Subscriber, SubscriptionEvent, Waiters};
+
+/// The host's state for one group.
+#[derive(Debug)]
+pub(crate) struct GroupSlot {
+    pub(crate) core: HostCore<Waiters>,
+    pub(crate) effects: Effects<Waiters>,
+    pub(crate) members: MemberList,
+    subscribers: BTreeMap<SubscriptionId, Recipient>,
+    /// When to give the handlers their cursors, if one has advanced without frames.
+    progress_at: Option<Duration>,
+}
+
+impl GroupSlot {
+    pub(crate) fn new(core: HostCore<Waiters>) -> Self {
+        Self {
+            core,
+            effects: Effects::default(),
+            members: MemberList::default(),
+            subscribers: BTreeMap::new(),
+            progress_at: None,
+        }
+    }
+
+    /// Passes a command to the core.
+    pub(crate) fn handle(&mut self, now: Duration, command: ForGroup) {
+        let Self { core, effects, subscribers, .. } = self;
+        match command {
+            ForGroup::Propose(frame, deadline, responder) => {
+                core.propose(frame, deadline, responder, effects);
+            }
+            ForGroup::ProposeMany(frames, deadline, responder) => {
+                core.propose_many(frames, deadline, responder, effects);
+            }
+            ForGroup::Read(level, deadline, responder) => {
+                core.read(now, level, deadline, responder, effects);
+            }
+            ForGroup::Decision(id, deadline, responder) => {
+                core.decision(id, deadline, responder, effects);
+            }
+            ForGroup::Subscribe(scope, from, responder) => {
+                // A dropped subscriber is otherwise noticed only at its next event, which may never
+                // come.
+                for (id, _) in
+                    subscribers.extract_if(.., |_, recipient| recipient.events.is_closed())
+                {
+                    core.unsubscribe(id);
+                }
+                let wanted = (scope, responder.recipient.omits_voids);
+                core.subscribe_to(wanted, &from, responder, effects);
+            }
+            ForGroup::Admin(admin, deadline, responder) => {
+                core.admin(admin, deadline, responder, effects);
+            }
+            ForGroup::Checkpoint(deadline, responder) => {
+                core.request_checkpoint(deadline, responder, effects);
+            }
+            ForGroup::Export(responder) => core.request_export(responder, effects),
+            // A send fails only if the caller has stopped waiting.
+            ForGroup::Decided(index, responder) => drop(responder.send(Ok(core.decided(index)))),
+            ForGroup::MemberBatches(after, responder) => {
+                drop(responder.send(Ok(core.member_batches(after))));
+            }
+            ForGroup::HistoryId(responder) => drop(responder.send(Ok(core.history_id()))),
+            ForGroup::Handled(id) => core.handled(id),
+            ForGroup::Unsubscribe(id) => {
+                subscribers.remove(&id);
+                core.unsubscribe(id);
+            }
+            ForGroup::Durable(seq) => core.durable(seq),
+            ForGroup::JobFinished(job) => core.job_finished(now, *job, effects),
+            ForGroup::ExportFailed(cause) => core.export_failed(now, cause),
+            ForGroup::Compare(deadline, responder) => {
+                core.request_comparison(deadline, responder, effects)
+            }
+            ForGroup::Confirm(deadline, responder) => {
+                core.request_confirmation(deadline, responder, effects)
+            }
+            ForGroup::CheckpointRejected(problem) => core.checkpoint_rejected(problem),
+            ForGroup::CheckpointSuperseded => core.checkpoint_superseded(),
+            ForGroup::Rewind(Ok(checkpoint), group, log) => {
+                let read = move |range| match log.read(group, range, READ_BYTES) {
+                    Ok(entries) => Ok(entries.into_iter().map(|(entry, _)| entry).collect()),
+                    Err(error) => Err(error.to_string()),
+                };
+                core.rewind(now, checkpoint.map(|it| *it), Box::new(read), effects);
+            }
+            ForGroup::Rewind(Err(cause), ..) => {
+                core.fail(format!("the checkpoint cannot be read: {cause}"), effects)
+            }
+            ForGroup::Checkpointed(index, Ok(())) => core.checkpointed(now, index, effects),
+            ForGroup::Checkpointed(index, Err(cause)) => {
+                core.fail(
+                    format!("the checkpoint at index {index} could not be stored: {cause}"),
+                    effects,
+                );
+            }
+            ForGroup::Sealed(index, Ok(seal)) => core.input(Input::Sealed { index, seal }),
+            ForGroup::Sealed(index, Err(cause))
+            | ForGroup::Snapshot(SnapshotReport::Unreadable { index, cause }) => {
+                core.fail(
+                    format!("the checkpoint at index {index} cannot be read: {cause}"),
+                    effects,
+                );
+            }
+            ForGroup::Fetched(reader, Ok(fetched)) => core.fetched(reader, fetched, effects),
+            ForGroup::Fetched(_, Err(cause)) => core.fail(cause, effects),
+            ForGroup::Snapshot(report) => {
+                if let Some(input) = report.into_input() {
+                    core.input(input);
+                }
+            }
+            ForGroup::Installed(Ok(snapshot)) => core.restore(now, snapshot, effects),
+            ForGroup::Installed(Err(cause)) => {
+                core.fail(format!("a snapshot could not be installed: {cause}"), effects);
+            }
+        }
+    }
+
+    /// Sends the answers and subscription events of the last turn.
+    pub(crate) fn answer(&mut self, now: Duration) {
+        let Self { core, effects, subscribers, progress_at, .. } = self;
+        for answer in effects.answers.drain(..) {
+            send_answer(core, subscribers, answer);
+        }
+        for chunk in effects.chunks.drain(..) {
+            if chunk.frames.is_empty() {
+                // All groups choose the next full second, so that one call of a handler serves all.
+                progress_at.get_or_insert_with(|| Duration::from_secs(now.as_secs() + 1));
+            }
+            let id = chunk.subscription;
+            let wanting = subscribers.get(&id).filter(|recipient| recipient.wants_replies);
+            let replies = wanting.and_then(|_| core.replies(&chunk.frames));
+            notify(core, subscribers, id, SubscriptionEvent::Chunk(chunk, replies));
+        }
+        for (id, over) in effects.over.drain(..) {
+            notify(core, subscribers, id, SubscriptionEvent::Over(over));
+            subscribers.remove(&id);
+        }
+        if progress_at.take_if(|at| *at <= now).is_some() {
+            subscribers.values().for_each(|recipient| recipient.control.progress_due.notify_one());
+        }
+    }
+
+    /// Returns when the group needs its next turn if no command arrives.
+    pub(crate) fn wake_at(&self, now: Duration) -> Option<Duration> {
+        self.core.wake_at(now).into_iter().chain(self.progress_at).min()
+    }
+
+    /// Releases the buffers of an idle group.
+    pub(crate) fn shrink(&mut self) {
+        self.core.rest();
+        self.effects = Effects::default();
+    }
+}
+
+fn send_answer(
+    core: &mut HostCore<Waiters>,
+    subscribers: &mut BTreeMap<SubscriptionId, Recipient>,
+    answer: Answer<Waiters>,
+) {
+    // A send fails only if the caller has stopped waiting. The frame's decision still stands.
+    match answer {
+        Answer::Propose(responder, answer) => drop(responder.send(answer)),
+        Answer::ProposeMany(responder, answer) => drop(responder.send(answer)),
+        Answer::Read(responder, answer) => drop(responder.send(answer)),
+        Answer::Decision(responder, answer) => drop(responder.send(answer)),
+        Answer::Admin(responder, answer) => drop(responder.send(answer)),
+        Answer::Subscribe(Subscriber { begun, recipient }, answer) => {
+            let id = answer.as_ref().ok().copied();
+            let wanted = begun.send(answer).is_ok();
+            if let Some(id) = id {
+                if wanted {
+                    subscribers.insert(id, recipient);
+                } else {
+                    core.unsubscribe(id);
+                }
+            }
+        }
+    }
+}
+
+fn notify(
+    core: &mut HostCore<Waiters>,
+    subscribers: &mut BTreeMap<SubscriptionId, Recipient>,
+    id: SubscriptionId,
+    event: SubscriptionEvent,
+) {
+    let listens = subscribers.get(&id).is_some_and(|recipient| recipient.notify(event));
+    if !listens {
+        subscribers.remove(&id);
+        core.unsubscribe(id);
+    }
+}

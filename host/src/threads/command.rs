@@ -1,0 +1,126 @@
+//! The messages that a round handles.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_engine::engine::Admin;
+use quorate_engine::{
+    Cut, Fetch, FetchFor, Fetched, FinishedJob, HashedFrame, Packet, ProvedBatch,
+    RecoveredCheckpoint, SubscriptionId,
+};
+use quorate_replicator::{
+    AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, HistoryId, NodeId,
+    ProposeError, ReadError, Router, Scope, ShardKey,
+};
+use quorate_storage::{Group, Index, LogReader, Seal, Seq};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use crate::disk::room::{Sample, Shortage};
+use crate::peers::snapshots::SnapshotReport;
+use crate::threads::waiters::{
+    AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber, Timed,
+};
+
+/// A request or report for the next round.
+#[derive(Debug)]
+pub(crate) enum Command {
+    /// A command for the group with this index.
+    Group(usize, ForGroup),
+    /// Frames for several groups. Either all of them are admitted or none.
+    ProposeSpread(Vec<SpreadPart>, Duration),
+    /// A packet from a peer, and the permit that counts it against the channel's queue limit.
+    Packet(NodeId, usize, Packet, OwnedSemaphorePermit),
+    /// Requests where all groups stand at one instant, for a backup.
+    Cut(Option<Arc<dyn Router>>, oneshot::Sender<CutAnswer>),
+    /// The transport's hint that a peer has died.
+    PeerGone(NodeId),
+    /// A peer reports how long its flushes take.
+    PeerFlushes(NodeId, Duration),
+    /// A peer reports whether it has disk space.
+    PeerRoom(NodeId, Shortage),
+    LogFailed(String),
+    /// Flushes the log, and trims each of these groups past its unreadable entry.
+    MaintainLog(BTreeMap<Group, Index>),
+    /// A log read for the group with this index has hit an unreadable entry.
+    FetchDamaged(usize, Fetch),
+    /// The room on the disk has changed.
+    Measured(Sample),
+    /// The runtime's time has reached the thread's next deadline.
+    Tick,
+    Close,
+}
+
+impl Command {
+    /// Replies that the command was not executed. Dropping it would leave the outcome unknown to
+    /// the caller.
+    pub(crate) fn reply_closed(self) {
+        let closed = ProposeError::Closed { submitted: false };
+        // A send fails only if the caller has stopped waiting.
+        match self {
+            Self::Group(_, ForGroup::Propose(_, _, responder)) => drop(responder.send(Err(closed))),
+            Self::Group(_, ForGroup::ProposeMany(_, _, responder)) => {
+                drop(responder.send(Err(closed)));
+            }
+            Self::Group(
+                _,
+                ForGroup::Admin(_, _, responder)
+                | ForGroup::Checkpoint(_, responder)
+                | ForGroup::Compare(_, responder)
+                | ForGroup::Confirm(_, responder)
+                | ForGroup::Export(responder),
+            ) => {
+                drop(responder.send(Err(AdminError::Closed)));
+            }
+            Self::ProposeSpread(parts, _) => {
+                parts.into_iter().for_each(|part| drop(part.responder.send(Err(closed.clone()))));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// A request or report for one group.
+#[derive(Debug)]
+pub(crate) enum ForGroup {
+    Propose(HashedFrame, Duration, Timed<ProposeAnswer>),
+    ProposeMany(Vec<HashedFrame>, Duration, Timed<ProposeManyAnswer>),
+    Read(Consistency, Duration, Timed<ReadAnswer>),
+    Decision(FrameId, Duration, oneshot::Sender<DecisionAnswer>),
+    Subscribe(Scope, Cursor, Subscriber),
+    Admin(Admin, Duration, oneshot::Sender<AdminAnswer>),
+    Checkpoint(Duration, oneshot::Sender<AdminAnswer>),
+    /// Requests a checkpoint with the content of the group's database, for a backup.
+    Export(oneshot::Sender<AdminAnswer>),
+    Decided(Index, oneshot::Sender<Result<ProvedBatch, ReadError>>),
+    MemberBatches(Index, oneshot::Sender<Result<Vec<DecidedBatch>, ReadError>>),
+    HistoryId(oneshot::Sender<Result<Option<HistoryId>, ReadError>>),
+    Handled(SubscriptionId),
+    Unsubscribe(SubscriptionId),
+    Durable(Seq),
+    JobFinished(Box<FinishedJob>),
+    ExportFailed(String),
+    /// The checkpoint cannot be read back, for this reason.
+    CheckpointRejected(String),
+    CheckpointSuperseded,
+    /// The newest checkpoint and the log, for a core that rewinds.
+    Rewind(Result<Option<Box<RecoveredCheckpoint>>, String>, Group, LogReader),
+    Compare(Duration, oneshot::Sender<AdminAnswer>),
+    Confirm(Duration, oneshot::Sender<AdminAnswer>),
+    Checkpointed(u64, Result<(), String>),
+    Sealed(Index, Result<Option<Seal>, String>),
+    Fetched(FetchFor, Result<Fetched, String>),
+    Snapshot(SnapshotReport),
+    Installed(Result<Box<RecoveredCheckpoint>, String>),
+}
+
+/// One group's part of a call that spans several groups.
+#[derive(Debug)]
+pub(crate) struct SpreadPart {
+    pub(crate) group: usize,
+    pub(crate) frames: Vec<HashedFrame>,
+    pub(crate) responder: Timed<ProposeManyAnswer>,
+}
+
+/// The cut of each group, and a namespace whose [move is torn](Router::torn_move) at that instant.
+pub(crate) type CutAnswer = Result<(Vec<Cut>, Option<ShardKey>), BackupSourceError>;

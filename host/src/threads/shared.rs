@@ -1,0 +1,260 @@
+//! State that rounds publish to other threads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use quorate_engine::HostCore;
+use quorate_replicator::{GroupMetrics, GroupStatus, Health, Metrics, Role};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::calls::listeners::Listeners;
+use crate::disk::damage::checkpoint_query::CheckpointQuery;
+use crate::peers::disk_speed::SlowDisk;
+use crate::threads::command::Command;
+use crate::threads::inbox::Inbox;
+use crate::threads::waiters::Waiters;
+
+/// The duration from which a round or a job makes the node unhealthy.
+pub(crate) const BLOCKED_AFTER: Duration = Duration::from_secs(1);
+
+/// State shared between the rounds and the node's handle.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) inbox: Arc<Inbox<Command>>,
+    pub(crate) listeners: Listeners,
+    pub(crate) closing: watch::Sender<bool>,
+    /// The outcome of the shutdown, set once everything has stopped.
+    pub(crate) closed: watch::Sender<Option<Result<(), String>>>,
+    /// The number of backups that still have to read log.
+    pub(crate) log_holds: AtomicUsize,
+    /// Whether the room needs the number of pages of each new checkpoint.
+    pub(crate) counts_pages: AtomicBool,
+    /// Whether a proposal may find no room, and must be kept for another attempt.
+    pub(crate) is_space_short: AtomicBool,
+    status_cache: Mutex<StatusCache>,
+    checkpoint_query: Mutex<CheckpointQuery>,
+}
+
+/// The status of each core after its last turn.
+#[derive(Debug)]
+pub(crate) struct StatusCache {
+    groups: Vec<GroupStatus>,
+    home_groups: u32,
+    /// The groups that cannot decide yet, or that give a reason why they do not serve.
+    waiting: BTreeSet<usize>,
+    /// The newest protocol version of any group.
+    pub(crate) protocol: Option<u8>,
+    /// When each running job began, by group.
+    pub(crate) jobs: BTreeMap<usize, Instant>,
+    /// Groups that have stopped, and why.
+    stopped: BTreeMap<usize, String>,
+    /// The first fault of the host, which stops all groups.
+    pub(crate) fault: Option<String>,
+    pub(crate) closing: bool,
+    pub(crate) full: bool,
+    /// Whether the next checkpoints end that.
+    pub(crate) awaits_checkpoint: bool,
+    /// Whether the log is full only because it cannot open a file.
+    pub(crate) lacks_descriptors: bool,
+    /// The groups that have a damaged checkpoint, and so cannot send a snapshot.
+    pub(crate) damaged: BTreeSet<usize>,
+    /// Those of them whose log is the only stored copy of the state. Nothing may trim it.
+    pub(crate) needs_log: BTreeSet<usize>,
+    /// Why clients should use another node, if the disk is the reason.
+    stall: Option<String>,
+    /// A task that runs until the node is closed, unless its runtime ends before.
+    runtime_probe: Option<JoinHandle<()>>,
+    pub(crate) metrics: Metrics,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        inbox: Arc<Inbox<Command>>,
+        groups: Vec<GroupStatus>,
+        home_groups: u32,
+    ) -> Self {
+        let waiting = (0..groups.len()).collect();
+        let protocol = groups.iter().filter_map(|group| group.protocol).max();
+        let mut metrics = Metrics::default();
+        metrics.groups = vec![GroupMetrics::default(); groups.len()];
+        let status_cache = StatusCache {
+            groups,
+            home_groups,
+            waiting,
+            protocol,
+            jobs: BTreeMap::new(),
+            stopped: BTreeMap::new(),
+            fault: None,
+            closing: false,
+            full: false,
+            awaits_checkpoint: false,
+            lacks_descriptors: false,
+            damaged: BTreeSet::new(),
+            needs_log: BTreeSet::new(),
+            stall: None,
+            runtime_probe: None,
+            metrics,
+        };
+        Self {
+            inbox,
+            listeners: Listeners::default(),
+            closing: watch::Sender::new(false),
+            closed: watch::Sender::new(None),
+            log_holds: AtomicUsize::new(0),
+            counts_pages: AtomicBool::new(false),
+            is_space_short: AtomicBool::new(false),
+            status_cache: Mutex::new(status_cache),
+            checkpoint_query: Mutex::default(),
+        }
+    }
+
+    /// Makes the health report the end of `runtime`, which also ends the tasks of the transport.
+    pub(crate) fn watch_runtime(&self, runtime: &Handle) {
+        let mut closed = self.closed.subscribe();
+        let probe = runtime.spawn(async move { drop(closed.wait_for(Option::is_some).await) });
+        self.status_cache().runtime_probe = Some(probe);
+    }
+
+    pub(crate) fn checkpoint_query(&self) -> MutexGuard<'_, CheckpointQuery> {
+        self.checkpoint_query.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn status_cache(&self) -> MutexGuard<'_, StatusCache> {
+        // Every update is a single step, so a poisoned state is still consistent.
+        self.status_cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl StatusCache {
+    /// Records the status of a group after a turn.
+    pub(crate) fn publish(&mut self, group: usize, core: &HostCore<Waiters>) {
+        core.update_status(&mut self.groups[group]);
+        self.protocol = self.protocol.max(self.groups[group].protocol);
+        if !core.is_ready() || self.groups[group].reason.is_some() {
+            self.waiting.insert(group);
+        } else {
+            self.waiting.remove(&group);
+        }
+        if let Some(cause) = core.faulted() {
+            // A stopped group no longer learns of elections.
+            self.groups[group].leader = None;
+            self.stopped.entry(group).or_insert_with(|| cause.into());
+        }
+    }
+
+    pub(crate) fn groups(&self) -> Vec<GroupStatus> {
+        self.groups.clone()
+    }
+
+    pub(crate) fn group(&self, group: usize) -> Option<GroupStatus> {
+        self.groups.get(group).cloned()
+    }
+
+    /// Returns the status of the group whose members the others follow.
+    pub(crate) fn first_group(&self) -> &GroupStatus {
+        &self.groups[0]
+    }
+
+    /// Returns whether a group waits for a snapshot in place of its state.
+    pub(crate) fn lacks_state(&self) -> bool {
+        self.waiting
+            .iter()
+            .map(|it| &self.groups[*it])
+            .any(|it| it.applied == 0 && it.log_first > 1)
+    }
+
+    /// Returns whether this node has the state of a group, and takes part in its decisions.
+    pub(crate) fn serves(&self, group: usize) -> bool {
+        let has_failed = self.full || self.closing || self.stopped.contains_key(&group);
+        group < self.groups.len() && !has_failed && !self.waiting.contains(&group)
+    }
+
+    pub(crate) fn stopped_groups(&self) -> Vec<usize> {
+        self.stopped.keys().copied().collect()
+    }
+
+    /// Records whether the disk is slow. The node stays ready unless its disk hangs, or a voter is
+    /// faster. If members may lie, more of them must be faster than may lie.
+    pub(crate) fn set_disk_speed(&mut self, slow: Option<&SlowDisk>, may_members_lie: bool) {
+        (self.stall, self.metrics.slow_disk) = (None, None);
+        let Some(SlowDisk { timeout, hangs, faster }) = slow else { return };
+        let voters = &self.first_group().members;
+        let faster = faster.iter().filter(|peer| voters.contains(peer)).count();
+        let liars = if may_members_lie { voters.len().saturating_sub(1) / 3 } else { 0 };
+        let others = match faster {
+            0 if voters.len() <= 1 => "",
+            0 => ", and no other voter is much faster",
+            _ => ", and another voter is much faster",
+        };
+        let message = format!("writing the log takes longer than {timeout:?}{others}");
+        if *hangs || faster > liars {
+            self.stall = Some(format!("the disk is stalled: {message}; check the disk"));
+        }
+        self.metrics.slow_disk = Some(message);
+    }
+
+    /// Returns the node's health, which is the worst of all groups.
+    pub(crate) fn health(&self) -> Health {
+        // A stopped group does not affect the others.
+        let all_stopped =
+            || self.stopped.values().next().filter(|_| self.stopped.len() == self.groups.len());
+        if let Some(cause) = self.fault.as_ref().or_else(all_stopped) {
+            return Health::Faulted { cause: cause.clone() };
+        }
+        if self.closing {
+            return Health::Closed;
+        }
+        let needs_peers = |it: &GroupStatus| it.members.len() != 1 || it.role == Role::Learner;
+        if self.runtime_probe.as_ref().is_some_and(JoinHandle::is_finished)
+            && self.groups.iter().any(needs_peers)
+        {
+            let reason = "the tokio runtime in which the node was opened has shut down, and with \
+                          it the node's connections; open the node in a runtime that outlives it";
+            return Health::Waiting { reason: reason.into() };
+        }
+        // Checked before `full`, because clients keep reading from a node whose disk is only full.
+        if let Some(reason) = self.stall.clone() {
+            return Health::Waiting { reason };
+        }
+        if self.lacks_descriptors {
+            let reason = "the log cannot begin its next file, because too many files are open; \
+                          close some, or raise the limit on open files";
+            return Health::Waiting { reason: reason.into() };
+        }
+        if self.full {
+            return Health::StorageFull;
+        }
+        if let Some((group, cause)) = self.stopped.first_key_value() {
+            let reason = format!(
+                "g{group} has stopped on this node while other groups continue; restart the node: \
+                 {cause}"
+            );
+            return Health::Waiting { reason };
+        }
+        if let Some((group, _)) = self.jobs.iter().find(|(_, at)| at.elapsed() > BLOCKED_AFTER) {
+            let reason = format!(
+                "a call of the state machine blocks g{group}, and has taken more than \
+                 {BLOCKED_AFTER:?}"
+            );
+            return Health::Waiting { reason };
+        }
+        // During the rolling restart that adds a group, that group waits for the other nodes.
+        let is_active =
+            |group: &&GroupStatus| group.group.number() < self.home_groups || group.has_joined();
+        // A group that was ready may since have lost its leader, or removed this node.
+        match self.waiting.iter().map(|group| &self.groups[*group]).find(is_active) {
+            None => Health::Ready,
+            Some(group) => {
+                let not_yet = match group.role {
+                    Role::Learner => "this node does not vote, and has not caught up yet",
+                    _ => "the log is being replayed, or there is no proposer yet",
+                };
+                Health::Waiting { reason: group.reason.as_deref().unwrap_or(not_yet).into() }
+            }
+        }
+    }
+}
