@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use quorate_engine::{Backlog, Fetch, SharedLinks, catch_panic};
 use quorate_replicator::{Clock, NodeId};
+use quorate_storage::LogError;
 
 use crate::disk::edits::Edits;
 use crate::disk::files::{Files, LogSide};
@@ -243,7 +244,9 @@ impl Rounds {
         status_cache.publish(group, &slot.core);
         self.meter.turn(now, group, slot, &mut status_cache.metrics);
         drop(status_cache);
-        if let Some(cause) = self.perform(now, group, duties).err().or(lost_entries) {
+        if let Some(cause) =
+            self.perform(now, group, duties).err().map(|it| it.to_string()).or(lost_entries)
+        {
             self.fail_all(&cause);
         } else if again {
             self.schedule.wake(group);
@@ -288,18 +291,17 @@ impl Rounds {
                     self.handle(now, Command::Group(group, ForGroup::Durable(seq)));
                 }
             }
-            Err(error) => self.handle(now, Command::LogFailed(error.to_string())),
+            Err(error) => self.handle(now, Command::LogFailed(error)),
         }
     }
 
-    fn make_log_readable(&mut self) -> Result<(), String> {
-        self.files.log.make_readable().map_err(|error| error.to_string())
+    fn make_log_readable(&mut self) -> Result<(), LogError> {
+        self.files.log.make_readable()
     }
 
     /// Submits as much of the backlog as the log accepts.
-    fn write(&mut self) -> Result<(), String> {
+    fn write(&mut self) -> Result<(), LogError> {
         let Self { backlog, files, .. } = self;
-        let given = backlog.give(|group, writes| files.log.try_submit(group, writes));
-        given.map_err(|error| error.to_string())
+        backlog.give(|group, writes| files.log.try_submit(group, writes))
     }
 }

@@ -534,7 +534,7 @@ impl StateMachine for ShardMachine {
         {
             return Err(Moved::to(role.peer).to_string());
         }
-        validate_command(&frame.payload, &self.types.group)?;
+        validate_command(&frame.payload, &self.types.group).map_err(|it| it.to_string())?;
         let rules = &self.extensions.rules;
         match RuleBook::version_of(frame) {
             // The reason is replicated, so it must not depend on which other versions are

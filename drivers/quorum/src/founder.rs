@@ -53,7 +53,7 @@ impl Founder {
     }
 
     /// Returns whether this new directory founds the cluster. The choice of a directory is final.
-    pub(crate) fn founds_with(&self, directory: &[u8; 16]) -> Result<bool, String> {
+    pub(crate) fn founds_with(&self, directory: &[u8; 16]) -> Result<bool, FoundingError> {
         match &self.0 {
             FounderStore::Memory(first) => Ok(first.get_or_init(|| *directory) == directory),
             FounderStore::NextToKey(key) => founds(key, directory),
@@ -93,33 +93,41 @@ pub fn permit_founding(key_file: &Path) -> io::Result<()> {
     write_new(&key_file.with_extension("founding"), &text)
 }
 
-fn founds(key: &Path, directory: &[u8; 16]) -> Result<bool, String> {
+/// Why a node cannot find out whether it may found a cluster.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FoundingError {
+    #[error("{0:?} cannot be read: {1}")]
+    Unreadable(PathBuf, #[source] io::Error),
+    #[error("{0:?} is not a valid `quorate init-cluster` file: {1}")]
+    Malformed(PathBuf, #[source] Box<toml::de::Error>),
+    #[error(
+        "{0:?} cannot be written: {1}; this file records the data directory that founded the \
+         cluster, so that no other directory founds it again"
+    )]
+    Unwritable(PathBuf, #[source] io::Error),
+}
+
+fn founds(key: &Path, directory: &[u8; 16]) -> Result<bool, FoundingError> {
     let (permission, founded) = (key.with_extension("founding"), key.with_extension("founded"));
     let name = format!("{:032x}\n", u128::from_be_bytes(*directory));
     if let Some(noted) = read(&founded)? {
         return Ok(noted == name);
     }
     let Some(text) = read(&permission)? else { return Ok(false) };
-    let permission: Permission = toml::from_str(&text).map_err(|error| {
-        format!("{permission:?} is not a valid `quorate init-cluster` file: {error}")
-    })?;
+    let permission: Permission =
+        toml::from_str(&text).map_err(|error| FoundingError::Malformed(permission, Box::new(error)))?;
     if permission.until < unix_time() {
         return Ok(false);
     }
-    write_new(&founded, &name).map_err(|error| {
-        format!(
-            "{founded:?} cannot be written: {error}; this file records the data directory that \
-             founded the cluster, so that no other directory founds it again"
-        )
-    })?;
+    write_new(&founded, &name).map_err(|error| FoundingError::Unwritable(founded, error))?;
     Ok(true)
 }
 
-fn read(path: &Path) -> Result<Option<String>, String> {
+fn read(path: &Path) -> Result<Option<String>, FoundingError> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!("{path:?} cannot be read: {error}")),
+        Err(error) => Err(FoundingError::Unreadable(path.into(), error)),
     }
 }
 
@@ -144,21 +152,22 @@ mod tests {
     fn only_first_permitted_directory_founds_cluster() {
         let temp_dir = tempfile::tempdir().unwrap();
         let key = temp_dir.path().join("validator.key");
-        let founds = |directory: u8| Founder::beside(key.clone()).founds_with(&[directory; 16]);
-        assert_eq!(founds(1), Ok(false), "no permission was given");
+        let ask = |directory: u8| Founder::beside(key.clone()).founds_with(&[directory; 16]);
+        let founds = |directory| ask(directory).unwrap();
+        assert!(!founds(1), "no permission was given");
         permit_founding(&key).unwrap();
         // A node may crash before it stores anything, and restart with the same directory.
-        assert_eq!([founds(1), founds(1), founds(2)], [Ok(true), Ok(true), Ok(false)]);
+        assert_eq!([founds(1), founds(1), founds(2)], [true, true, false]);
         // Deploying the permission file again does not change the recorded directory.
         fs::remove_file(key.with_extension("founding")).unwrap();
         permit_founding(&key).unwrap();
-        assert_eq!([founds(2), founds(1)], [Ok(false), Ok(true)]);
+        assert_eq!([founds(2), founds(1)], [false, true]);
 
         // On another machine, after the deadline.
         fs::remove_file(key.with_extension("founded")).unwrap();
         fs::write(key.with_extension("founding"), "until = 1700000000\n").unwrap();
-        assert_eq!(founds(3), Ok(false));
+        assert!(!founds(3));
         fs::write(key.with_extension("founding"), "until = tomorrow\n").unwrap();
-        assert!(founds(3).unwrap_err().contains("is not a valid `quorate init-cluster` file"));
+        assert!(matches!(ask(3), Err(FoundingError::Malformed(..))));
     }
 }

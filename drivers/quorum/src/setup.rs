@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::string::FromUtf8Error;
 use std::sync::Arc;
 
-use quorate_certificate::{Genesis, SigningKey};
+use quorate_certificate::{Genesis, Malformed, SigningKey};
 use quorate_replicator::key_file;
 
 use crate::config::QuorumConfig;
@@ -49,61 +50,71 @@ impl Setup {
     /// A file is unreadable or malformed, or other users can access a key file. The message names
     /// the file.
     pub fn read(directory: &Path, config: &QuorumConfig) -> Result<Self, String> {
-        let genesis_path = directory.join(&config.genesis_file);
-        let text = read(
-            &genesis_path,
-            open(&genesis_path, "genesis_file")?,
-            GENESIS_BYTES_MAX,
-            "genesis_file",
-        )?;
-        let genesis = toml::from_str(&text).map_err(|error| {
-            format!("genesis_file = {genesis_path:?} is not a valid genesis: {error}")
-        })?;
+        Self::read_files(directory, config).map_err(|error| error.to_string())
+    }
+
+    fn read_files(directory: &Path, config: &QuorumConfig) -> Result<Self, FileError> {
         let key_path = directory.join(&config.key_file);
-        let key = read_key(&key_path, "key_file")?;
-        let next = directory.join(&config.next_key_file);
-        let is_there = next.try_exists();
-        let is_there = is_there.map_err(|error| unreadable(&next, "next_key_file", &error))?;
-        let next_key = is_there.then(|| read_key(&next, "next_key_file")).transpose()?;
+        let genesis = named("genesis_file", &directory.join(&config.genesis_file), |path| {
+            Ok(toml::from_str(&read_text(File::open(path)?, GENESIS_BYTES_MAX)?)?)
+        })?;
+        let key = named("key_file", &key_path, read_key)?;
+        let next_key = named("next_key_file", &directory.join(&config.next_key_file), |path| {
+            path.try_exists()?.then(|| read_key(path)).transpose()
+        })?;
         Ok(Self { next_key, founder: Founder::beside(key_path), ..Self::new(genesis, key) })
     }
 }
 
-fn read_key(path: &Path, what: &str) -> Result<Arc<SigningKey>, String> {
-    let file = open(path, what)?;
-    let metadata = file.metadata().map_err(|error| unreadable(path, what, &error))?;
-    if let Some(mode) = key_file::exposed_mode(&metadata) {
-        return Err(format!(
-            "{what} = {path:?} may be read or written by others (mode {mode:o}); {}",
-            key_file::ADVICE
-        ));
+/// A file that a setting names is unusable.
+#[derive(Debug, thiserror::Error)]
+#[error("{setting} = {path:?}{problem}")]
+struct FileError {
+    setting: &'static str,
+    path: PathBuf,
+    #[source]
+    problem: Box<FileProblem>,
+}
+
+/// Each text continues that of [`FileError`].
+#[derive(Debug, thiserror::Error)]
+enum FileProblem {
+    #[error(" cannot be read: {0}; `quorate init-cluster --driver quorum` creates this file")]
+    Unreadable(#[from] io::Error),
+    #[error(" has more than {0} bytes")]
+    TooLarge(u64),
+    #[error(" is not text; `quorate init-cluster --driver quorum` creates this file")]
+    NotText(#[from] FromUtf8Error),
+    #[error(" may be read or written by others (mode {0:o}); {advice}", advice = key_file::ADVICE)]
+    Exposed(u32),
+    #[error(" is not a valid genesis: {0}")]
+    Genesis(#[from] toml::de::Error),
+    #[error(": {0}")]
+    Key(#[from] Malformed),
+}
+
+/// Calls `read`, and adds the setting and the path to its error.
+fn named<T>(
+    setting: &'static str,
+    path: &Path,
+    read: impl FnOnce(&Path) -> Result<T, FileProblem>,
+) -> Result<T, FileError> {
+    read(path).map_err(|problem| FileError { setting, path: path.into(), problem: problem.into() })
+}
+
+fn read_key(path: &Path) -> Result<Arc<SigningKey>, FileProblem> {
+    let file = File::open(path)?;
+    if let Some(mode) = key_file::exposed_mode(&file.metadata()?) {
+        return Err(FileProblem::Exposed(mode));
     }
-    let key = SigningKey::from_text(&read(path, file, KEY_BYTES_MAX, what)?);
-    key.map(Arc::new).map_err(|error| format!("{what} = {path:?}: {error}"))
+    Ok(Arc::new(SigningKey::from_text(&read_text(file, KEY_BYTES_MAX)?)?))
 }
 
-fn open(path: &Path, what: &str) -> Result<File, String> {
-    File::open(path).map_err(|error| unreadable(path, what, &error))
-}
-
-fn unreadable(path: &Path, what: &str, error: &io::Error) -> String {
-    format!(
-        "{what} = {path:?} cannot be read: {error}; `quorate init-cluster --driver quorum` \
-         creates this file"
-    )
-}
-
-fn read(path: &Path, file: File, bytes_max: u64, what: &str) -> Result<String, String> {
+fn read_text(file: File, bytes_max: u64) -> Result<String, FileProblem> {
     let mut bytes = Vec::new();
-    let read = file.take(bytes_max + 1).read_to_end(&mut bytes);
-    read.map_err(|error| unreadable(path, what, &error))?;
+    file.take(bytes_max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
-        return Err(format!("{what} = {path:?} has more than {bytes_max} bytes"));
+        return Err(FileProblem::TooLarge(bytes_max));
     }
-    String::from_utf8(bytes).map_err(|_| {
-        format!(
-            "{what} = {path:?} is not text; `quorate init-cluster --driver quorum` creates this \
-             file"
-        )
-    })
+    Ok(String::from_utf8(bytes)?)
 }

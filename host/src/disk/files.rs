@@ -214,7 +214,7 @@ impl Files {
             Ok(durable) => inbox.report_all(durable.iter().map(|(group, seq)| {
                 Command::Group(group.number() as usize, ForGroup::Durable(*seq))
             })),
-            Err(error) => inbox.report_to_thread(Command::LogFailed(error.to_string())),
+            Err(error) => inbox.report_to_thread(Command::LogFailed(error.clone())),
         });
         let shared = Arc::clone(shared);
         let on_flush: OnFlush = Box::new(move |duration, bytes| {

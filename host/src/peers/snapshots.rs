@@ -21,6 +21,7 @@
 //!    queues and their memory are bounded.
 
 mod config;
+mod error;
 mod group_side;
 mod incoming;
 mod outgoing;
@@ -114,7 +115,7 @@ impl Snapshots {
     ///
     /// Returns the reason for the refusal, as a message for the sender.
     pub fn offer(&self, from: NodeId, offer: BulkOffer) -> Result<Box<dyn BulkSink>, String> {
-        receive::offer(&self.shared, from, offer)
+        Ok(receive::offer(&self.shared, from, offer)?)
     }
 
     /// Returns whether a report is still valid.
@@ -139,7 +140,7 @@ impl Snapshots {
     /// Fails if the disk fails or nothing is staged at `index`. The group must then stop.
     pub fn install(&self, group: GroupId, index: Index) -> Result<RecoveredCheckpoint, String> {
         self.shared.lacks_room.store(false, Ordering::Relaxed);
-        staged::install(&*self.shared.group(group)?, index)
+        Ok(staged::install(&*self.shared.group(group)?, index)?)
     }
 
     /// Discards a staged snapshot that the engine rejected, so that the group can receive another.

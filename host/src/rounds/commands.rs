@@ -93,7 +93,7 @@ impl Rounds {
             Command::PeerGone(node) => self.peer_gone(now, node),
             Command::PeerFlushes(node, time) => self.disk_speed.reported(node, time),
             Command::PeerRoom(node, shortage) => self.shortages.reported(node, shortage, now),
-            Command::LogFailed(cause) => self.fail_all(&cause),
+            Command::LogFailed(cause) => self.fail_all(&cause.to_string()),
             Command::MaintainLog(unreadable) => self.drop_unreadable(now, unreadable),
             Command::FetchDamaged(group, fetch) => self.postpone_fetch(now, group, fetch),
             Command::Tick => {}
@@ -104,7 +104,7 @@ impl Rounds {
 
     fn prepare_log_read(&mut self) {
         if let Err(cause) = self.make_log_readable() {
-            self.fail_all(&cause);
+            self.fail_all(&cause.to_string());
         }
     }
 

@@ -21,7 +21,7 @@ impl Rounds {
             self.check_shortage(is_log_full, is_refusing);
         }
         if let Err(cause) = self.write() {
-            self.fail_all(&cause);
+            self.fail_all(&cause.to_string());
         }
     }
 

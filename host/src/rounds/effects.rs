@@ -20,7 +20,7 @@ impl Rounds {
         now: Duration,
         group: usize,
         duties: Duties,
-    ) -> Result<(), String> {
+    ) -> Result<(), quorate_storage::LogError> {
         let slot = &mut self.groups[group];
         let (core, effects) = (&mut slot.core, &mut slot.effects);
         match &mut self.network {

@@ -39,7 +39,7 @@ pub(crate) enum Command {
     PeerFlushes(NodeId, Duration),
     /// A peer reports whether it has disk space.
     PeerRoom(NodeId, Shortage),
-    LogFailed(String),
+    LogFailed(quorate_storage::LogError),
     /// Flushes the log, and trims each of these groups past its unreadable entry.
     MaintainLog(BTreeMap<Group, Index>),
     /// A log read for the group with this index has hit an unreadable entry.

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
-use quorate_replicator::{ShardKey, planted};
+use quorate_replicator::{ReadError, ShardKey, planted};
 
 use crate::checkpoint::image;
 use crate::cold::limits::ColdLimits;
@@ -99,6 +99,20 @@ pub(crate) struct GroupCooling {
     fault: OnceLock<String>,
 }
 
+/// A cold namespace cannot be read from the scratch file.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cold namespace {0} cannot be loaded: {1}; check the disk, and restart the node, which writes \
+     its cold namespaces again"
+)]
+pub(crate) struct LoadError(ShardKey, #[source] io::Error);
+
+impl From<LoadError> for ReadError {
+    fn from(error: LoadError) -> Self {
+        Self::Faulted { cause: error.to_string() }
+    }
+}
+
 impl GroupCooling {
     pub(crate) fn new(node: &Arc<Cooling>) -> Self {
         Self {
@@ -142,7 +156,7 @@ impl GroupCooling {
 
     /// Makes a cold shard warm. `state` is its locked state.
     #[cold]
-    pub(crate) fn load(&self, shard: &Arc<Shard>, state: &mut State) -> Result<(), String> {
+    pub(crate) fn load(&self, shard: &Arc<Shard>, state: &mut State) -> Result<(), LoadError> {
         let mut loaded = self.copy(shard.key(), state)?;
         state.swap_contents(&mut loaded);
         state.cold = None;
@@ -152,21 +166,17 @@ impl GroupCooling {
     }
 
     /// Returns a warm copy of a cold state, without its retained history.
-    pub(crate) fn copy(&self, key: &ShardKey, state: &State) -> Result<State, String> {
+    pub(crate) fn copy(&self, key: &ShardKey, state: &State) -> Result<State, LoadError> {
         let stub = state.cold.as_ref().expect("only a cold shard is loaded");
         let read = stub.record.read().and_then(|bytes| {
             // The deadlines never left the group's index.
             image::decode(key, &bytes, &self.node.extensions, &mut Vec::new())
                 .map_err(io::Error::other)
         });
-        let mut copy = read.map_err(|error| {
-            let cause = format!(
-                "cold namespace {key} cannot be loaded: {error}; check the disk, and restart the \
-                 node, which writes its cold namespaces again"
-            );
-            self.fault.get_or_init(|| cause.clone());
-            cause
-        })?;
+        let mut copy =
+            read.map_err(|cause| LoadError(key.clone(), cause)).inspect_err(|error| {
+                self.fault.get_or_init(|| error.to_string());
+            })?;
         // The record still has the changes that were evicted after it was written.
         while copy.changes.first() < state.changes.first() {
             copy.evict_change();

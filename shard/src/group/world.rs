@@ -12,7 +12,7 @@ use quorate_replicator::application::ReadGate;
 use quorate_replicator::limits::NAMESPACE_BYTES_MAX;
 use quorate_replicator::{GroupId, NameError, Position, ReadError, ShardKey};
 
-use crate::cold::cooling::GroupCooling;
+use crate::cold::cooling::{GroupCooling, LoadError};
 use crate::group::group_query::LastBatch;
 use crate::store::changes::waiters::Waiters;
 use crate::store::routing::placements::Placements;
@@ -139,7 +139,7 @@ impl World {
             }
             drop(state);
             let mut locked = shard.state.write().map_err(|_| self.poisoned(&shard))?;
-            self.load(&shard, &mut locked).map_err(|cause| ReadError::Faulted { cause })?;
+            self.load(&shard, &mut locked)?;
             state = readable(&shard, RwLockWriteGuard::downgrade(locked))?;
         }
         shard.touch();
@@ -195,7 +195,7 @@ impl World {
     }
 
     #[inline]
-    fn load(&self, shard: &Arc<Shard>, state: &mut State) -> Result<(), String> {
+    fn load(&self, shard: &Arc<Shard>, state: &mut State) -> Result<(), LoadError> {
         if state.cold.is_some() { self.cooling().load(shard, state) } else { Ok(()) }
     }
 
@@ -207,8 +207,7 @@ impl World {
     ) -> Result<T, ReadError> {
         let copy = self.cooling().copy(shard.key(), &state);
         drop(state);
-        let copy = copy.map_err(|cause| ReadError::Faulted { cause })?;
-        Ok(read(ShardView { state: &copy }))
+        Ok(read(ShardView { state: &copy? }))
     }
 
     fn cooling(&self) -> &GroupCooling {

@@ -21,6 +21,7 @@ use crate::access::{self, Permission, SizeLimits, Verifier, operation_of};
 use crate::group::group_query;
 use crate::kv::protocol_probe;
 use crate::state::apply::TypeOperation;
+use crate::state::catalog::NotActive;
 use crate::state::registry::Type;
 use crate::state::request::check_protocol;
 use crate::state::wire::{ANNOUNCE, ANNOUNCE_SHAPES, DEFINE, MARKED_FROM_PROTOCOL, TYPES};
@@ -91,7 +92,7 @@ impl Guards {
     }
 
     /// Returns the version under which a command runs, or `None` if the group has activated none.
-    fn version(&self, command: &[u8]) -> Result<Option<u32>, String> {
+    fn version(&self, command: &[u8]) -> Result<Option<u32>, NotActive> {
         self.machine.types.group.version_if_active(self.own().name, command)
     }
 
@@ -105,7 +106,7 @@ impl Guards {
     pub fn validate(&self, frame: &Frame) -> Result<(), String> {
         let Ok(Some(command)) = self.command_in(frame) else { return self.machine.validate(frame) };
         self.machine.access.authorize(frame, |_| Permission::Write).map_err(|it| it.message)?;
-        self.version(command).map(drop)
+        self.version(command).map(drop).map_err(|it| it.to_string())
     }
 
     /// As [`StateMachine::admits`].
@@ -117,7 +118,9 @@ impl Guards {
             check_protocol(protocol)?;
         }
         let own = self.own();
-        if protocol >= MARKED_FROM_PROTOCOL && own.version() > 1 && self.version(command)?.is_none()
+        if protocol >= MARKED_FROM_PROTOCOL
+            && own.version() > 1
+            && self.version(command).map_err(|it| it.to_string())?.is_none()
         {
             return Err(format!(
                 "{NOT_ACTIVE}not all members have announced the database's version"

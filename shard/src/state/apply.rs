@@ -144,7 +144,8 @@ impl<'a> TypeOperation<'a> {
         answer: &mut Vec<u8>,
     ) -> Result<bool, Refusal> {
         let version = self.types.group.catalog().version_for(name, command);
-        let version = version.map_err(|detail| Refusal::Other { code: COMMAND, detail })?;
+        let version =
+            version.map_err(|it| Refusal::Other { code: COMMAND, detail: it.to_string() })?;
         let own = self.registry.get(name).expect("`knows` has decoded the command");
         let (namespace, now) = (self.shard.key().clone(), self.state.time(self.now));
         let circumstances = Context::new(namespace, self.position, now).with_version(version);

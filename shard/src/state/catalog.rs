@@ -161,19 +161,26 @@ impl Catalog {
     }
 
     /// Returns the version under which an encoded command is applied.
-    pub(super) fn version_for(&self, name: &str, command: &[u8]) -> Result<u32, String> {
+    pub(super) fn version_for(&self, name: &str, command: &[u8]) -> Result<u32, NotActive> {
         let is_active = |active: &&Definition| {
             active.commands.is_empty()
                 || variants::of_encoded(command).is_some_and(|it| active.commands.contains(it))
         };
-        // These texts are hashed into the history and must not change.
-        let what = match self.active.get(name) {
-            Some(active) if is_active(&active) => return Ok(active.version),
-            Some(_) => "this command of type",
-            None => "the type",
-        };
-        Err(format!("{NOT_ACTIVE}not all members have announced {what} `{name:.64}`"))
+        match self.active.get(name) {
+            Some(active) if is_active(&active) => Ok(active.version),
+            Some(_) => Err(NotActive::Command { name: name.into() }),
+            None => Err(NotActive::Type { name: name.into() }),
+        }
     }
+}
+
+/// Why a group does not accept a command yet. The texts are hashed, and must not change.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotActive {
+    #[error("{NOT_ACTIVE}not all members have announced the type `{name:.64}`")]
+    Type { name: String },
+    #[error("{NOT_ACTIVE}not all members have announced this command of type `{name:.64}`")]
+    Command { name: String },
 }
 
 /// What one node holds of a type in a group.
@@ -242,7 +249,7 @@ impl GroupTypes {
         &self,
         name: &str,
         command: &[u8],
-    ) -> Result<Option<u32>, String> {
+    ) -> Result<Option<u32>, NotActive> {
         let catalog = self.catalog();
         catalog.active.contains_key(name).then(|| catalog.version_for(name, command)).transpose()
     }

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::catalog::{Definition, GroupTypes};
+use super::catalog::{Definition, GroupTypes, NotActive};
 use super::checkpoint::TypesState;
 use super::registry::Registry;
 use super::row::{self, TABLE};
@@ -56,7 +56,7 @@ impl TypesExtension {
 }
 
 /// Refuses a command that its group does not accept yet.
-pub(crate) fn validate(operation: &[u8], types: &GroupTypes) -> Result<(), String> {
+pub(crate) fn validate(operation: &[u8], types: &GroupTypes) -> Result<(), NotActive> {
     let Ok((kind, body)) = envelope::open_op(operation) else { return Ok(()) };
     let Some((name, command)) = wire::read_command(kind, body) else { return Ok(()) };
     types.catalog().version_for(name, command).map(drop)

@@ -54,7 +54,8 @@ pub(crate) fn open(
     // Other configured nodes may have joined the cluster and decided heights since.
     let is_alone = members.iter().all(|member| *member == node)
         && founders.validators().iter().all(|known| known.node == node.number());
-    let founds = is_new && is_alone && founder.founds_with(&incarnation)?;
+    let founds =
+        is_new && is_alone && founder.founds_with(&incarnation).map_err(|it| it.to_string())?;
 
     let has_next_key = next_key.is_some();
     let mut keys = Keys::new(view.chain, Arc::clone(&key), next_key, cache.unwrap_or_default());

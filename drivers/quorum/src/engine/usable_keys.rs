@@ -3,7 +3,7 @@
 //! Both checks are local. Votes, replay and audits accept such keys, so that existing histories
 //! stay valid and validators of different versions agree.
 
-use quorate_certificate::{Genesis, Validator, ValidatorSet};
+use quorate_certificate::{Genesis, Malformed, Validator, ValidatorSet};
 use quorate_replicator::NodeId;
 
 /// Checks the keys of a genesis before a founder starts with an empty data directory.
@@ -23,12 +23,12 @@ pub(super) fn check_change(before: &ValidatorSet, after: &ValidatorSet) -> Resul
     checked.map_err(|problem| format!("{problem}; generate another key"))
 }
 
-fn check(validator: &Validator) -> Result<(), String> {
-    let node = NodeId::new(validator.node);
-    validator
-        .key
-        .check_usable()
-        .map_err(|error| format!("the key of {node} is unusable: {}", error.problem))
+#[derive(Debug, thiserror::Error)]
+#[error("the key of {0} is unusable: {problem}", problem = .1.problem)]
+struct UnusableKey(NodeId, #[source] Malformed);
+
+fn check(validator: &Validator) -> Result<(), UnusableKey> {
+    validator.key.check_usable().map_err(|error| UnusableKey(NodeId::new(validator.node), error))
 }
 
 #[cfg(test)]

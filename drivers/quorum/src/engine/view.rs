@@ -12,6 +12,15 @@ use super::far_behind::FarBehind;
 use crate::mark::Mark;
 use crate::tendermint::proposer_position;
 
+/// Why a batch with a change of the validators is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidChange {
+    #[error(transparent)]
+    Malformed(#[from] quorate_certificate::Malformed),
+    #[error(transparent)]
+    Refused(#[from] quorate_certificate::ChangeError),
+}
+
 /// This node's view of its group.
 #[derive(Debug)]
 pub(crate) struct View {
@@ -160,15 +169,15 @@ impl View {
     pub(super) fn changed_by<'a>(
         &self,
         body: &'a Body,
-    ) -> Result<Option<(&'a [u8], ValidatorSet)>, String> {
+    ) -> Result<Option<(&'a [u8], ValidatorSet)>, InvalidChange> {
         let Body::Members(bytes) = body else { return Ok(None) };
-        let body = MembersBody::decode(bytes).map_err(|error| error.to_string())?;
+        let body = MembersBody::decode(bytes)?;
         let changed = self.mark.next_validators.change(&self.genesis.key_chain(), &body.changes);
-        changed.map(|next| Some((&bytes[..], next))).map_err(|error| error.to_string())
+        Ok(Some((&bytes[..], changed?)))
     }
 
     /// Returns the mark after the next height, or the problem with its validator change.
-    pub(super) fn mark_after(&self, decision: &Decision) -> Result<Mark, String> {
+    pub(super) fn mark_after(&self, decision: &Decision) -> Result<Mark, InvalidChange> {
         let Decision { entry, header, proof } = decision;
         let changed = self.changed_by(&entry.body)?;
         Ok(self.mark.after(header, entry.head.clone(), proof.clone(), changed))

@@ -8,6 +8,7 @@ use quorate_engine::SnapshotPlan;
 use quorate_replicator::GroupId;
 use quorate_storage::{CheckpointStore, Index, LogReader};
 
+use super::error::TransferError;
 use super::incoming::Incoming;
 
 /// The snapshot state of one group.
@@ -55,7 +56,7 @@ impl GroupSide {
         newest.saturating_sub(self.is_state_lost.load(Ordering::Relaxed).into())
     }
 
-    pub(super) fn store(&self) -> Result<Arc<CheckpointStore>, String> {
-        self.store.upgrade().ok_or_else(|| "this node is closing".to_owned())
+    pub(super) fn store(&self) -> Result<Arc<CheckpointStore>, TransferError> {
+        self.store.upgrade().ok_or(TransferError::Closing)
     }
 }

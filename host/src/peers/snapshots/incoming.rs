@@ -10,6 +10,7 @@ use quorate_storage::{Index, Seal, Staged};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
+use super::error::TransferError;
 use super::progress::{SnapshotDirection, SnapshotProgress};
 use super::report::SnapshotReport;
 
@@ -77,7 +78,7 @@ pub(super) struct Phase {
     /// The note from the sender's engine in the latest attempt.
     pub(super) head: Bytes,
     /// The outcome, once the transfer has ended.
-    pub(super) end: Option<Result<(), String>>,
+    pub(super) end: Option<Result<(), Arc<TransferError>>>,
     /// Counts the transfer against `receives_max`.
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -105,9 +106,9 @@ impl Incoming {
     }
 
     /// Aborts an incomplete transfer. A staged snapshot stays on disk.
-    pub(super) fn end(&mut self, why: &str) {
+    pub(super) fn end(&mut self, why: TransferError) {
         if let Self::Receiving(receiving) = self {
-            receiving.end(Err(why.to_owned()));
+            receiving.end(Err(why));
             *self = Self::Idle;
         }
     }
@@ -115,7 +116,7 @@ impl Incoming {
     /// Aborts any transfer. A staged snapshot stays on disk, but its file is closed now, while the
     /// node still holds the directory lock.
     pub(super) fn close(&mut self) {
-        self.end("this node is closing");
+        self.end(TransferError::Closing);
         if matches!(self, Self::Staged(_)) {
             *self = Self::Idle;
         }
@@ -189,7 +190,7 @@ impl Receiving {
     }
 
     /// Queues a job, unless the attempt has failed or was superseded.
-    pub(super) fn queue(&self, attempt: u64, job: Job) -> Result<(), String> {
+    pub(super) fn queue(&self, attempt: u64, job: Job) -> Result<(), TransferError> {
         let mut result = Ok(());
         self.phase.send_if_modified(|phase| {
             result = phase.over(attempt).map_or(Ok(()), Err);
@@ -213,33 +214,32 @@ impl Receiving {
     }
 
     /// Waits until the attempt fails or is superseded, or the snapshot is staged.
-    pub(super) async fn over(&self, attempt: u64) -> Result<(), String> {
+    pub(super) async fn over(&self, attempt: u64) -> Result<(), TransferError> {
         let mut phase = self.phase.subscribe();
         let over = phase.wait_for(|phase| phase.over(attempt).is_some() || phase.end.is_some());
-        let phase = over.await.map_err(|error| error.to_string())?;
-        match (&phase.end, phase.over(attempt)) {
-            (Some(Ok(())), _) => Ok(()),
-            (_, Some(why)) => Err(why),
-            (_, None) => Err("the transfer ended".to_owned()),
+        let phase = over.await.expect("`self` has the sender");
+        match phase.end {
+            Some(Ok(())) => Ok(()),
+            _ => phase.over(attempt).map_or(Ok(()), Err),
         }
     }
 
     /// Ends the transfer. Only the first result is kept.
-    pub(super) fn end(&self, result: Result<(), String>) {
+    pub(super) fn end(&self, result: Result<(), TransferError>) {
         self.phase.send_modify(|phase| {
             phase.queue = None;
             phase.permit = None;
-            phase.end.get_or_insert(result);
+            phase.end.get_or_insert_with(|| result.map_err(Arc::new));
         });
     }
 }
 
 impl Phase {
     /// Returns why `attempt` must stop, or `None` if it may continue.
-    fn over(&self, attempt: u64) -> Option<String> {
+    fn over(&self, attempt: u64) -> Option<TransferError> {
         match &self.end {
-            Some(Err(why)) => Some(why.clone()),
-            _ if self.attempt != attempt => Some("a newer attempt replaced this one".to_owned()),
+            Some(Err(why)) => Some(TransferError::Ended(Arc::clone(why))),
+            _ if self.attempt != attempt => Some(TransferError::Superseded),
             _ => None,
         }
     }

@@ -7,6 +7,7 @@ use quorate_replicator::{BulkOffer, BulkSink, NodeId};
 use quorate_storage::Staged;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::error::TransferError;
 use super::group_side::GroupSide;
 use super::incoming::{Incoming, Offered, Receiving};
 use super::shared::Shared;
@@ -18,22 +19,19 @@ pub(super) fn offer(
     shared: &Arc<Shared>,
     from: NodeId,
     offer: BulkOffer,
-) -> Result<Box<dyn BulkSink>, String> {
+) -> Result<Box<dyn BulkSink>, TransferError> {
     let BulkOffer { id, bytes, head } = offer;
-    let SnapshotOffer { group, index, head } =
-        SnapshotOffer::decode(&head).map_err(|error| error.to_string())?;
+    let SnapshotOffer { group, index, head } = SnapshotOffer::decode(&head)?;
     let offered = Offered { from, id: id.0, index, bytes };
     let bytes_max = shared.config.bytes_max;
     if bytes > bytes_max {
-        return Err(format!(
-            "the snapshot has {bytes} bytes, but this node accepts at most {bytes_max}"
-        ));
+        return Err(TransferError::TooLarge { bytes, bytes_max });
     }
     let side = shared.group(group)?;
     // Serialize offers, so that no other transfer starts meanwhile.
     let _offers = shared.offers.lock().unwrap_or_else(PoisonError::into_inner);
     if shared.is_closing() {
-        return Err("this node is closing".to_owned());
+        return Err(TransferError::Closing);
     }
     let store = side.store()?;
     let newest = side.covered(&store);
@@ -48,7 +46,7 @@ pub(super) fn offer(
                 None
             }
             Incoming::Installing(now) => {
-                return Err(format!("a snapshot at index {now} is being installed; retry later"));
+                return Err(TransferError::Installing(*now));
             }
             Incoming::Staged(waiting) if waiting.index() > newest => {
                 if (waiting.from, waiting.id) == (from, id.0) {
@@ -57,10 +55,7 @@ pub(super) fn offer(
                     let again = RepeatedReport { shared, side, id: id.0, head };
                     return Ok(Box::new(Done { bytes, again: Some(again) }));
                 }
-                let waits = waiting.index();
-                return Err(format!(
-                    "a snapshot at index {waits} waits to be installed; retry later"
-                ));
+                return Err(TransferError::Waiting(waiting.index()));
             }
             // The local checkpoint has caught up, so the staged snapshot is obsolete.
             Incoming::Staged(_) => match std::mem::take(&mut *incoming) {
@@ -72,15 +67,13 @@ pub(super) fn offer(
             }
             Incoming::Receiving(now) if !now.can_be_replaced(index, shared.config.turn) => {
                 let Offered { from, index, .. } = now.offered;
-                return Err(format!(
-                    "a snapshot at index {index} is being received from {from}; retry later"
-                ));
+                return Err(TransferError::ReceivingOther { index, from });
             }
             // Skip the space check: the old stage is freed first, and the new transfer checks as it
             // writes.
             Incoming::Receiving(now) => {
                 *side.turn() = (2 * now.turn).max(shared.config.turn);
-                incoming.end("the transfer was replaced by another snapshot");
+                incoming.end(TransferError::Replaced);
                 None
             }
         }
@@ -99,7 +92,7 @@ pub(super) fn offer(
 ///
 /// If none is free, evicts a transfer that was interrupted or has used up its turn. In the second
 /// case the new transfer gets a longer turn, or none would finish under contention.
-fn permit(shared: &Shared, to: &GroupSide) -> Result<OwnedSemaphorePermit, String> {
+fn permit(shared: &Shared, to: &GroupSide) -> Result<OwnedSemaphorePermit, TransferError> {
     let permit = || Arc::clone(&shared.receives).try_acquire_owned().ok();
     if let Some(permit) = permit() {
         return Ok(permit);
@@ -115,16 +108,11 @@ fn permit(shared: &Shared, to: &GroupSide) -> Result<OwnedSemaphorePermit, Strin
                 let mut own = to.turn();
                 *own = turn.max(*own);
             }
-            incoming.end("the transfer was replaced by another snapshot");
+            incoming.end(TransferError::Replaced);
             break;
         }
     }
-    permit().ok_or_else(|| {
-        format!(
-            "this node is already receiving {} snapshots; retry later",
-            shared.config.receives_max
-        )
-    })
+    permit().ok_or(TransferError::ReceivingOthers(shared.config.receives_max))
 }
 
 /// Starts to receive a snapshot, with a task that writes it to disk.
@@ -134,7 +122,7 @@ fn begin(
     offered: Offered,
     permit: OwnedSemaphorePermit,
     stale: Option<Staged>,
-) -> Result<Arc<Receiving>, String> {
+) -> Result<Arc<Receiving>, TransferError> {
     let (receiving, jobs) = Receiving::new(offered, *side.turn(), permit);
     let receiving = Arc::new(receiving);
     let writer = Writer {
@@ -145,7 +133,7 @@ fn begin(
     if shared.spawn(Arc::new(writer).run(stale, jobs)) {
         Ok(receiving)
     } else {
-        Err("this node is closing".to_owned())
+        Err(TransferError::Closing)
     }
 }
 
@@ -179,7 +167,7 @@ mod tests {
         let offered = Offered { from: NodeId::new(2), id: 1, index: 7, bytes: 100 };
         let permit = permit(&snapshots.shared, &side).unwrap();
         let receiving = begin(&snapshots.shared, &side, offered, permit, None).unwrap();
-        receiving.end(Err("the transfer was replaced by another snapshot".to_owned()));
+        receiving.end(Err(TransferError::Replaced));
         let other = store.stage().unwrap();
         let summary = other.summary();
         let staged = other.finish(meta_at(9), summary).unwrap();

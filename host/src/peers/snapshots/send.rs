@@ -16,6 +16,7 @@ use quorate_storage::{CheckpointError, Index, Pin};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
+use super::error::TransferError;
 use super::group_side::GroupSide;
 use super::outgoing::{Outgoing, SendProgress};
 use super::report::SnapshotReport;
@@ -32,13 +33,12 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
     };
     let begun = shared.group(group).and_then(|side| {
         let pin = pin(&side, index, shared.config.has_databases)?;
-        let head =
-            SnapshotOffer { group, index, head }.encode().map_err(|error| error.to_string())?;
+        let head = SnapshotOffer { group, index, head }.encode()?;
         Ok(Sending { side, pin, to, head, sent: Arc::default() })
     });
     let sending = match begun {
         Ok(sending) => sending,
-        Err(why) => return not_sent(why),
+        Err(why) => return not_sent(why.to_string()),
     };
     let (cancel, cancelled) = oneshot::channel();
     let sent = Arc::clone(&sending.sent);
@@ -50,7 +50,7 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
         // After a panic of the transport, the engine would wait for the outcome forever.
         let mut running = Box::pin(sending.run(&owner));
         let running = poll_fn(move |context| {
-            catch_panic(|| running.as_mut().poll(context))
+            catch_panic(|| running.as_mut().poll(context).map_err(String::from))
                 .unwrap_or_else(|panic| Poll::Ready(Err(format!("the transfer panicked: {panic}"))))
         });
         let outcome = tokio::select! {
@@ -79,16 +79,16 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
 }
 
 /// Pins the checkpoint at `index`, which must be the newest.
-fn pin(side: &GroupSide, index: Index, is_database: bool) -> Result<Pin, String> {
-    let pin = side.store()?.pin().map_err(|error| error.to_string())?;
+fn pin(side: &GroupSide, index: Index, is_database: bool) -> Result<Pin, TransferError> {
+    let pin = side.store()?.pin()?;
     match pin {
         // The position that replaces an expired export may have the same index.
         Some(pin) if is_database && !holds_export(&pin.summary()) => {
-            Err("the newest checkpoint is now only the position of the database".to_owned())
+            Err(TransferError::OnlyPosition)
         }
         Some(pin) if pin.meta().index == index => Ok(pin),
-        Some(pin) => Err(format!("the newest checkpoint is now at index {}", pin.meta().index)),
-        None => Err("there is no checkpoint".to_owned()),
+        Some(pin) => Err(TransferError::Outdated(pin.meta().index)),
+        None => Err(TransferError::NoCheckpoint),
     }
 }
 
@@ -102,23 +102,22 @@ struct Sending {
 }
 
 impl Sending {
-    async fn run(self, shared: &Arc<Shared>) -> Result<(), String> {
+    async fn run(self, shared: &Arc<Shared>) -> Result<(), TransferError> {
         let Self { side, pin, to, head, sent } = self;
         let peer = {
             let mut state = shared.state();
             Arc::clone(state.peers.entry(to).or_insert_with(|| Arc::new(Semaphore::new(1))))
         };
-        let closed = "this node is closing";
         // Acquire the peer's permit first, so that an unreachable peer cannot block the others.
         let turn = async {
-            let peer = peer.acquire().await.map_err(|_| closed)?;
-            let send = shared.sends.acquire().await.map_err(|_| closed)?;
-            Ok::<_, String>((peer, send))
+            let peer = peer.acquire().await.map_err(|_| TransferError::Closing)?;
+            let send = shared.sends.acquire().await.map_err(|_| TransferError::Closing)?;
+            Ok::<_, TransferError>((peer, send))
         };
         let stalled_after = shared.config.stalled_after;
         let _turn: (_, _) = tokio::time::timeout(stalled_after, turn)
             .await
-            .map_err(|_| "other snapshots are being sent; retry later".to_owned())??;
+            .map_err(|_| TransferError::SendingOthers)??;
         let plan = plan(shared, &side, &pin).await?;
         let bytes = plan.head().bytes;
         sent.bytes.store(bytes, Ordering::Relaxed);
@@ -129,9 +128,9 @@ impl Sending {
         let transfer = shared.transport.send_bulk(to, BulkOffer { id, bytes, head }, source);
         tokio::select! {
             biased;
-            sent = transfer => sent.map_err(|error| error.to_string()),
+            sent = transfer => Ok(sent?),
             () = stalled(&sent, stalled_after) => {
-                Err(format!("the transfer made no progress for {stalled_after:?}"))
+                Err(TransferError::Stalled(stalled_after))
             }
         }
     }
@@ -142,7 +141,7 @@ async fn plan(
     shared: &Shared,
     side: &Arc<GroupSide>,
     pin: &Pin,
-) -> Result<Arc<SnapshotPlan>, String> {
+) -> Result<Arc<SnapshotPlan>, TransferError> {
     let of = (side.group, pin.meta().index);
     let (side, pin) = (Arc::clone(side), pin.clone());
     let work = move || {
@@ -155,24 +154,23 @@ async fn plan(
         let plan = SnapshotPlan::new(side.group, &pin)?;
         Ok(Arc::clone(known.insert(Arc::new(plan))))
     };
-    shared.blocking(work).await?.map_err(|error| report_read_error(shared, of, &error))
+    shared.blocking(work).await?.map_err(|error| report_read_error(shared, of, error))
 }
 
-/// Returns the message for a read error. A failing disk is also reported to the group, which then
+/// Passes a read error on. A failing disk is also reported to the group, which then
 /// stops. Damage is left to the scrub, because memory may have the only copy of the state.
 fn report_read_error(
     shared: &Shared,
     (group, index): (GroupId, Index),
-    error: &SnapshotError,
-) -> String {
-    let cause = error.to_string();
+    error: SnapshotError,
+) -> TransferError {
     let store = shared.group(group).and_then(|side| side.store());
     if let SnapshotError::Store(CheckpointError::Faulted { .. }) = error
         && store.is_ok_and(|it| it.damage().is_none())
     {
-        shared.notify(group, SnapshotReport::Unreadable { index, cause: cause.clone() });
+        shared.notify(group, SnapshotReport::Unreadable { index, cause: error.to_string() });
     }
-    cause
+    error.into()
 }
 
 /// Completes when the transfer makes no progress for `after`. Once all data is sent, it also allows
@@ -223,7 +221,7 @@ impl BulkSource for Source {
                     source.read(offset, bytes_max).map_err(|error| (of, error))
                 };
                 let read = self.shared.blocking(read).await?;
-                read.map_err(|(of, error)| report_read_error(&self.shared, of, &error))?
+                read.map_err(|(of, error)| report_read_error(&self.shared, of, error))?
             }
         };
         self.shared.pace.wait(bytes.len()).await;

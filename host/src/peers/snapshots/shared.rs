@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::config::SnapshotsConfig;
+use super::error::TransferError;
 use super::group_side::GroupSide;
 use super::outgoing::Outgoing;
 use super::pace::Pace;
@@ -82,9 +83,9 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn group(&self, group: GroupId) -> Result<Arc<GroupSide>, String> {
+    pub(super) fn group(&self, group: GroupId) -> Result<Arc<GroupSide>, TransferError> {
         let side = self.state().groups.get(&group).cloned();
-        side.ok_or_else(|| format!("{group} is not a group of this node"))
+        side.ok_or(TransferError::UnknownGroup(group))
     }
 
     /// Checks that writing `bytes` of a snapshot leaves enough disk space for the log.
@@ -92,15 +93,12 @@ impl Shared {
         &self,
         store: &CheckpointStore,
         bytes: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), TransferError> {
         let needed = bytes.saturating_add(self.config.free_bytes_min);
         let Some(free) = store.free_bytes().filter(|free| *free < needed) else { return Ok(()) };
         self.lacks_room.store(true, Ordering::Relaxed);
         self.lacking_bytes.fetch_max(needed - free, Ordering::Relaxed);
-        Err(format!(
-            "the disk has {free} free bytes, and writing {bytes} more snapshot bytes would leave \
-             too few for the log; enlarge the volume"
-        ))
+        Err(TransferError::NoRoom { free, bytes })
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -143,14 +141,14 @@ impl Shared {
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, TransferError> {
         let (done, result) = oneshot::channel();
         // The send fails only if the caller has stopped waiting.
         let work = move || drop(done.send(work()));
         if !self.spawn_blocking(work) {
-            return Err("this node is closing".to_owned());
+            return Err(TransferError::Closing);
         }
-        result.await.map_err(|_| "a thread panicked; this is a bug".to_owned())
+        result.await.map_err(|_| TransferError::Panicked)
     }
 
     pub(super) fn begin_close(&self) -> Option<JoinSet<()>> {

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::BulkSink;
 
+use super::error::TransferError;
 use super::group_side::GroupSide;
 use super::incoming::{Job, QUEUE_BYTES, Receiving};
 use super::shared::Shared;
@@ -60,7 +61,7 @@ impl BulkSink for Sink {
             room = room => room.map_err(|error| error.to_string())?,
         };
         // No await follows, so cancellation cannot separate queueing the chunk from counting it.
-        receiving.queue(self.attempt, Job::Bytes(chunk, room))
+        Ok(receiving.queue(self.attempt, Job::Bytes(chunk, room))?)
     }
 
     async fn finish(self: Box<Self>) -> Result<(), String> {
@@ -71,7 +72,7 @@ impl BulkSink for Sink {
         }
         receiving.queue(self.attempt, Job::Finish)?;
         // The outcome is that of the whole transfer, not only of this attempt.
-        receiving.over(self.attempt).await
+        Ok(receiving.over(self.attempt).await?)
     }
 }
 
@@ -109,7 +110,7 @@ async fn forget(
         () = tokio::time::sleep(shared.config.kept_for) => {
             let mut incoming = side.incoming();
             if incoming.is_receiving(&receiving) && !receiving.is_live() {
-                incoming.end("the transfer was interrupted and did not resume");
+                incoming.end(TransferError::Interrupted);
             }
         }
     }

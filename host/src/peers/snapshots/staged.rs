@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_engine::RecoveredCheckpoint;
 use quorate_storage::Index;
 
+use super::error::TransferError;
 use super::group_side::GroupSide;
 use super::incoming::Incoming;
 use super::report::SnapshotReport;
@@ -33,7 +34,10 @@ pub(super) fn is_current(side: &GroupSide, report: &SnapshotReport) -> bool {
 }
 
 /// See [`Snapshots::install`](super::Snapshots::install).
-pub(super) fn install(side: &GroupSide, index: Index) -> Result<RecoveredCheckpoint, String> {
+pub(super) fn install(
+    side: &GroupSide,
+    index: Index,
+) -> Result<RecoveredCheckpoint, TransferError> {
     let store = side.store()?;
     let staged = {
         let mut incoming = side.incoming();
@@ -44,7 +48,7 @@ pub(super) fn install(side: &GroupSide, index: Index) -> Result<RecoveredCheckpo
             }
             other => {
                 *incoming = other;
-                return Err(format!("no snapshot at index {index} is staged; this is a bug"));
+                return Err(TransferError::NotStaged(index));
             }
         }
     };
@@ -58,10 +62,8 @@ pub(super) fn install(side: &GroupSide, index: Index) -> Result<RecoveredCheckpo
     *side.turn() = Duration::ZERO;
     match installed {
         Ok(Some(pin)) if pin.meta().index == index => Ok(RecoveredCheckpoint::new(pin)),
-        Ok(_) => {
-            Err(format!("the snapshot at index {index} was replaced immediately; this is a bug"))
-        }
-        Err(error) => Err(format!("the snapshot at index {index} cannot be installed: {error}")),
+        Ok(_) => Err(TransferError::ReplacedAtOnce(index)),
+        Err(error) => Err(TransferError::NotInstalled(index, error)),
     }
 }
 

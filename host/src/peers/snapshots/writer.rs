@@ -6,6 +6,7 @@ use quorate_engine::SnapshotSink;
 use quorate_storage::Staged;
 use tokio::sync::mpsc;
 
+use super::error::TransferError;
 use super::group_side::GroupSide;
 use super::incoming::{Incoming, Job, Offered, Receiving, Waiting};
 use super::shared::Shared;
@@ -39,7 +40,7 @@ impl Writer {
         self: &Arc<Self>,
         stale: Option<Staged>,
         mut jobs: mpsc::UnboundedReceiver<Job>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TransferError> {
         if let Some(stale) = stale {
             self.blocking(|_| stale.discard()).await?;
         }
@@ -58,29 +59,28 @@ impl Writer {
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, TransferError> {
         if self.shared.config.is_lockstep {
             return Ok(work(self));
         }
         let writer = Arc::clone(self);
         let done = tokio::task::spawn_blocking(move || work(&writer)).await;
-        done.map_err(|_| "a thread panicked; this is a bug".to_owned())
+        done.map_err(|_| TransferError::Panicked)
     }
 
-    fn check_wanted(&self) -> Result<(), String> {
+    fn check_wanted(&self) -> Result<(), TransferError> {
         match self.receiving.phase.borrow().end {
-            Some(_) => Err("the transfer was cancelled".to_owned()),
+            Some(_) => Err(TransferError::Cancelled),
             None => Ok(()),
         }
     }
 
-    fn open(&self) -> Result<SnapshotSink, String> {
+    fn open(&self) -> Result<SnapshotSink, TransferError> {
         let Offered { from, id, index, bytes } = self.receiving.offered;
         // A late writer must not clear the stage: its successor's snapshot may be complete there.
         self.check_wanted()?;
         let store = self.side.store()?;
-        SnapshotSink::new(&store, from, id, self.side.group, index, bytes)
-            .map_err(|error| error.to_string())
+        Ok(SnapshotSink::new(&store, from, id, self.side.group, index, bytes)?)
     }
 
     /// Runs `jobs`, and returns the sink unless the snapshot is complete.
@@ -88,10 +88,10 @@ impl Writer {
         &self,
         mut sink: SnapshotSink,
         jobs: Vec<Job>,
-    ) -> Result<Option<SnapshotSink>, String> {
+    ) -> Result<Option<SnapshotSink>, TransferError> {
         // The queue was closed before the last job.
         if jobs.is_empty() {
-            return Err("the transfer was cancelled".to_owned());
+            return Err(TransferError::Cancelled);
         }
         for job in jobs {
             self.check_wanted()?;
@@ -100,27 +100,27 @@ impl Writer {
             let store = self.side.store()?;
             self.shared.check_free_space(&store, bytes.len() as u64)?;
             drop(store);
-            sink.write(&bytes).map_err(|error| error.to_string())?;
+            sink.write(&bytes)?;
             drop(room);
         }
         Ok(Some(sink))
     }
 
-    fn finish(&self, sink: SnapshotSink) -> Result<(), String> {
+    fn finish(&self, sink: SnapshotSink) -> Result<(), TransferError> {
         let Offered { from, id, bytes, .. } = self.receiving.offered;
-        let staged = sink.finish(self.side.log.durable_lsn()).map_err(|error| error.to_string())?;
+        let staged = sink.finish(self.side.log.durable_lsn())?;
         let seal = match staged.seal() {
             Ok(seal) => seal,
             Err(error) => {
                 staged.discard();
-                return Err(error.to_string());
+                return Err(error.into());
             }
         };
         {
             let mut incoming = self.side.incoming();
             if !incoming.is_receiving(&self.receiving) {
                 staged.discard();
-                return Err("the transfer was cancelled".to_owned());
+                return Err(TransferError::Cancelled);
             }
             *incoming = Incoming::Staged(Box::new(Waiting { staged, seal, from, id, bytes }));
         }
@@ -133,6 +133,6 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         // The outcome is still unset only after a panic, and a sink may be waiting for it.
-        self.receiving.end(Err("a thread panicked; this is a bug".to_owned()));
+        self.receiving.end(Err(TransferError::Panicked));
     }
 }
