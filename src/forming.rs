@@ -23,8 +23,8 @@ use tender::Tender;
 
 use crate::life::Life;
 use crate::network::Network;
-use crate::note_file::{self, DataNote, NoteFile};
 use crate::problems::Reports;
+use crate::start_file::{self, BoundFile, StartFile};
 use crate::tasks::Tasks;
 use crate::{Config, NodeError};
 
@@ -35,9 +35,9 @@ const ADDRESSES: &str = "ADDRESSES";
 
 /// Returns the stored founding and addresses.
 pub(crate) fn stored(config: &Config) -> Result<(Option<u64>, AddressBook), OpenError> {
-    let founding = DataNote::read(config, FOUNDING)?.map(|it| it.parse()).transpose();
-    let book = AddressBook::parse(&note_file::read(config, ADDRESSES)?.unwrap_or_default());
-    Ok((founding.map_err(|_| note_file::corrupt(FOUNDING))?, book))
+    let founding = BoundFile::read(config, FOUNDING)?.map(|it| it.parse()).transpose();
+    let book = AddressBook::parse(&start_file::read(config, ADDRESSES)?.unwrap_or_default());
+    Ok((founding.map_err(|_| start_file::corrupt(FOUNDING))?, book))
 }
 
 /// A start that waits longer for the name server says so.
@@ -135,7 +135,7 @@ impl Forming {
         let tender = Arc::new(Tender::new(settings, book, &network, replicator, life));
         network.answer_introductions(Arc::clone(&tender) as _);
         let (addresses, founding) =
-            (NoteFile::new(config, ADDRESSES), DataNote::new(config, FOUNDING));
+            (StartFile::new(config, ADDRESSES), BoundFile::new(config, FOUNDING));
         network.spawn(tasks.guard(tender.run(addresses, founding, Arc::clone(reports))));
         renewer
     }

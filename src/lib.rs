@@ -173,7 +173,6 @@ mod measurement;
 #[cfg(feature = "quic")]
 mod network;
 mod node;
-mod note_file;
 mod open_files;
 #[cfg(feature = "hosted")]
 mod other_outcomes;
@@ -184,6 +183,7 @@ mod problems;
 mod rejoin;
 mod revocations;
 mod services;
+mod start_file;
 mod tasks;
 mod transports;
 #[cfg(feature = "quorum")]

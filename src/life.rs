@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 pub(crate) use self::stages::End;
 use self::stages::{Event, Observation, Stages};
 use crate::network::Network;
-use crate::note_file::{self, DataNote};
 use crate::problems::Reports;
+use crate::start_file::{self, BoundFile};
 use crate::tasks::Tasks;
 use crate::{ClusterRole, Config, Error, ProblemKind};
 
@@ -40,10 +40,10 @@ pub(crate) struct Stored {
 
 impl Stored {
     pub(crate) fn read(config: &Config) -> Result<Self, OpenError> {
-        let text = DataNote::read(config, FILE)?;
+        let text = BoundFile::read(config, FILE)?;
         // A file that an earlier release has written has no checksum, so validate its text.
         if text.as_deref().is_some_and(|text| !Stages::knows(text)) {
-            return Err(note_file::corrupt(FILE));
+            return Err(start_file::corrupt(FILE));
         }
         Ok(Self { text, had_data: config.node.data_dir.join("MANIFEST").exists() })
     }
@@ -79,7 +79,7 @@ impl Life {
         reports: &Arc<Reports>,
         tasks: &Tasks,
     ) -> Arc<Self> {
-        let (note, status) = (DataNote::new(config, FILE), replicator.status());
+        let (file, status) = (BoundFile::new(config, FILE), replicator.status());
         let is_joiner =
             config.cluster.has_secret() && !config.node.founders.contains(&config.node.id);
         let life = Arc::new(Self {
@@ -109,7 +109,7 @@ impl Life {
             tokio::select! {
                 biased;
                 _ = own.live() => {}
-                () = own.keep_stored(note), if has_disk => {}
+                () = own.keep_stored(file), if has_disk => {}
             }
         });
         life
@@ -276,13 +276,13 @@ impl Life {
         })
     }
 
-    async fn keep_stored(&self, mut note: DataNote) {
+    async fn keep_stored(&self, mut file: BoundFile) {
         loop {
             let stage = self.cycle.stage();
             let policy_version = self.policy_version();
             let text = self.stages().text(stage, policy_version);
             if let Some(text) = text {
-                self.reports.set(ProblemKind::StageNotStored, note.write(&text).await.err());
+                self.reports.set(ProblemKind::StageNotStored, file.write(&text).await.err());
             }
             let _ = timeout(INTERVALS[1], self.cycle.until(|now| *now != stage)).await;
         }

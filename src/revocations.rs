@@ -17,8 +17,8 @@ use quorate_shard::Shards;
 use quorate_shard::access::{Policy, PolicyObserver};
 use tokio::sync::watch;
 
-use crate::note_file::{self, NoteFile};
 use crate::problems::Reports;
+use crate::start_file::{self, StartFile};
 use crate::{Config, ProblemKind};
 
 const FILE: &str = "REVOKED";
@@ -52,7 +52,7 @@ impl Revocations {
         shards: Option<&Shards>,
     ) -> Result<Arc<Self>, OpenError> {
         let revocations = Arc::new(Self::new(config, transport));
-        let stored = note_file::read(config, FILE)?.unwrap_or_default();
+        let stored = start_file::read(config, FILE)?.unwrap_or_default();
         revocations.add(stored.lines());
         revocations
             .add_of_policy(stored.lines().filter_map(|it| it.strip_prefix(REVOKED_IF_CLIENT)));
@@ -110,7 +110,7 @@ impl Revocations {
         config: &Config,
         reports: Arc<Reports>,
     ) -> impl Future<Output = ()> + use<> {
-        let (mut file, mut known) = (NoteFile::new(config, FILE), self.watch());
+        let (mut file, mut known) = (StartFile::new(config, FILE), self.watch());
         async move {
             loop {
                 let text = known.borrow_and_update().iter().flat_map(|it| [it, "\n"]).collect();
@@ -150,5 +150,5 @@ pub async fn store_revocations(config: &Config, policy: &Policy) -> std::io::Res
     let revocations = Revocations::new(config, None);
     revocations.add_of_policy(policy.revocations());
     let text = revocations.known.borrow().iter().flat_map(|it| [it, "\n"]).collect();
-    NoteFile::new(config, FILE).write(text).await.map_err(std::io::Error::other)
+    StartFile::new(config, FILE).write(text).await.map_err(std::io::Error::other)
 }

@@ -429,18 +429,18 @@ fn millis(duration: Duration) -> u32 {
 }
 
 /// Classifies read errors for failover.
-pub(crate) trait Refusal: for<'de> Deserialize<'de> {
+pub(crate) trait ReadFailure: for<'de> Deserialize<'de> {
     /// Returns the error of the node, as opposed to that of the request.
     fn of_node(&self) -> Option<&ReadError>;
 }
 
-impl Refusal for ReadError {
+impl ReadFailure for ReadError {
     fn of_node(&self) -> Option<&ReadError> {
         Some(self)
     }
 }
 
-impl Refusal for KvReadError {
+impl ReadFailure for KvReadError {
     fn of_node(&self) -> Option<&ReadError> {
         if let Self::Read(error) = self { Some(error) } else { None }
     }

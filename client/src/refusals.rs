@@ -21,13 +21,13 @@ use crate::trust::{Decisions, Trust};
 
 /// The part of an answer that says that frames will never be applied.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum FinalRefusal {
+pub(crate) enum NeverApplied {
     SessionEnded,
     /// The rejected frames, by their place in the call.
     Rejected(Vec<(usize, Rejection)>),
 }
 
-impl FinalRefusal {
+impl NeverApplied {
     pub(crate) fn of<T: Decisions>(answer: &mut Result<T, ProposeError>) -> Option<Self> {
         let decisions = match answer {
             Ok(decided) => decided.decisions(),
@@ -64,7 +64,7 @@ impl Confirmer {
         &self,
         (trust, groups): (&Trust, &BTreeSet<GroupId>),
         request: &Request,
-        (first, refusal): (NodeId, &FinalRefusal),
+        (first, refusal): (NodeId, &NeverApplied),
         deadline: Instant,
     ) -> bool {
         let ask = async |node| (node, self.ask::<T>(node, request, deadline).await);
@@ -93,9 +93,9 @@ impl Confirmer {
         node: NodeId,
         request: &Request,
         deadline: Instant,
-    ) -> Option<FinalRefusal> {
+    ) -> Option<NeverApplied> {
         let answer = self.link(node).await?.calls.ask(request, deadline).await.ok()?;
-        FinalRefusal::of::<T>(&mut protocol::decode(&answer).ok()?)
+        NeverApplied::of::<T>(&mut protocol::decode(&answer).ok()?)
     }
 
     async fn link(&self, node: NodeId) -> Option<Arc<Link>> {

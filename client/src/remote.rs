@@ -28,8 +28,8 @@ use crate::call::Unanswered;
 use crate::confirm::{Merge, Validators};
 use crate::link::Link;
 use crate::links::{ConnectionState, Links, NoLink};
-use crate::protocol::{self, Malformed, REQUEST_BYTES_MAX, Refusal, Request};
-use crate::refusals::{Confirmer, FinalRefusal};
+use crate::protocol::{self, Malformed, REQUEST_BYTES_MAX, ReadFailure, Request};
+use crate::refusals::{Confirmer, NeverApplied};
 use crate::subscribe;
 use crate::transport::Network;
 use crate::trust::{Decisions, Trust, VerifyError};
@@ -334,7 +334,7 @@ impl Remote {
         link: &Link,
     ) -> bool {
         let Some(trust) = &self.trust else { return true };
-        let Some(refusal) = FinalRefusal::of(answer) else { return true };
+        let Some(refusal) = NeverApplied::of(answer) else { return true };
         let groups: BTreeSet<_> =
             request.proven_frames().iter().map(|frame| self.group(&frame.shard)).collect();
         let given = (link.node, &refusal);
@@ -494,7 +494,7 @@ impl Remote {
     }
 
     /// Retries a read until it is answered or times out.
-    pub(crate) fn read<T: DeserializeOwned, E: From<ReadError> + Refusal>(
+    pub(crate) fn read<T: DeserializeOwned, E: From<ReadError> + ReadFailure>(
         &self,
         request: Request,
         within: Duration,
@@ -510,7 +510,7 @@ impl Remote {
     }
 
     /// Like [`read`](Self::read), for an answer that may differ between honest nodes.
-    pub(crate) async fn read_merged<T: DeserializeOwned, E: From<ReadError> + Refusal>(
+    pub(crate) async fn read_merged<T: DeserializeOwned, E: From<ReadError> + ReadFailure>(
         &self,
         request: Request,
         within: Duration,

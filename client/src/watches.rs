@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::confirm::merge_compacted;
 use crate::link::Link;
 use crate::long_polls;
-use crate::protocol::{self, Refusal as _, Request};
+use crate::protocol::{self, ReadFailure as _, Request};
 use crate::remote::Remote;
 
 /// How long a search waits for nodes that have not said whether they have the changes.

@@ -1,12 +1,12 @@
-//! The interface of consensus engines, and the host core that all drivers share.
+//! The host core, which all drivers share.
 //!
-//! A driver implements [`Engine`](engine::Engine) and [`EngineDriver`](engine::EngineDriver), which
-//! cover only the consensus protocol. [`HostCore`] turns any engine into a replicated group. It
-//! provides the frame pool, batching, sessions, log time, ordered apply, read barriers,
-//! subscriptions, checkpoints and compaction. It also proposes frames again when their proposer
-//! fails.
+//! A driver implements [`Engine`](engine::Engine) of `quorate-driver-api`, which covers only the
+//! consensus protocol. [`HostCore`] turns any engine into a replicated group. It provides the frame
+//! pool, batching, sessions, log time, ordered apply, read barriers, subscriptions, checkpoints and
+//! compaction. It also proposes frames again when their proposer fails.
 //!
-//! Neither part uses threads, clocks, sockets or files, so the simulator runs both unchanged.
+//! The caller supplies the time, and carries out the core's writes and messages. So the simulator
+//! runs the same core as a node does.
 
 /// The interface that a driver implements: a re-export of [`quorate_driver_api`].
 pub mod engine {
@@ -49,7 +49,7 @@ mod time;
 pub use backup::{BackupReader, Cut, MomentFilter, chunk_entries, chunk_pairs, entry_log_time};
 pub use calls::responders::{Answer, Responders};
 pub use checkpoints::recovered::RecoveredCheckpoint;
-pub use checkpoints::space::{SpaceClaim, Urgency};
+pub use checkpoints::space::{SpaceDemand, Urgency};
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
 pub use core::HostCore;
 #[doc(hidden)]

@@ -3,7 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod listeners;
 pub(crate) mod node;
-pub(crate) mod peer_notes;
+pub(crate) mod peer_status;
 pub(crate) mod pinned;
 pub(crate) mod proved;
 pub(crate) mod routing;

@@ -1,4 +1,8 @@
-//! The tokio shell around a host core: threads, channels and files. The core makes all decisions.
+//! The threads, channels and files around the host cores of a node.
+//!
+//! A core decides everything about its group. This crate decides what concerns the whole node: who
+//! gets the disk space, what to do about damaged files and slow disks, and whether an edited
+//! program may start.
 //!
 //! ```text
 //!   tasks: propose, read, subscribe          subscribers' tasks
@@ -9,6 +13,15 @@
 //!        v                  |             v          v
 //!   log thread: write, sync +      checkpoint thread  reader thread (log, for slow subscribers)
 //! ```
+//!
+//! | folder | content |
+//! |---|---|
+//! | `calls` | what runs on the tasks of callers and subscribers |
+//! | `threads` | the inbox, the worker threads, and what passes between them |
+//! | `rounds` | the event loop, which runs the cores |
+//! | `peers` | messages and snapshots |
+//! | `disk` | the files of a running node: space, damage, edits |
+//! | `offline` | work on the directory of a stopped node |
 //!
 //! 1. One thread at a time owns the cores, for a round. The others queue commands in the inbox.
 //! 2. The core's writes reach the log in order, or the group stops.

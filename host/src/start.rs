@@ -190,8 +190,8 @@ pub(crate) fn start(
         .unzip();
     if let Some(room) = &mut room {
         // The log must know its limit before it makes a spare.
-        let claims = slots.iter_mut().map(|slot| slot.core.space_claim(now));
-        let space = room.decide(now, claims, &BTreeSet::new(), false);
+        let demands = slots.iter_mut().map(|slot| slot.core.space_demand(now));
+        let space = room.decide(now, demands, &BTreeSet::new(), false);
         shared.status_cache().metrics.space = space;
         room.expire();
     }

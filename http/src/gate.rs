@@ -30,7 +30,7 @@ use crate::credentials::{Credentials, ValidToken};
 use crate::error::{ApiError, Code};
 use crate::origin::AllowedHosts;
 use crate::routes::{self, Routers};
-use crate::slots::{Activity, Claim, Slot};
+use crate::slots::{Activity, Entitlement, Slot};
 use crate::state::AppState;
 use crate::upload::Upload;
 use crate::v1::body::BODY_BYTES_MAX;
@@ -148,7 +148,7 @@ impl Gate {
         let (router, state) = self.routers.of(principal.name())?;
         let is_read = path::is_read(method, path);
         let activity = if is_read { Activity::Reading } else { Activity::Writing };
-        if !slot.begin(principal.name(), claim(state.as_ref(), path), activity) {
+        if !slot.begin(principal.name(), entitlement(state.as_ref(), path), activity) {
             let message = "too many connections; close one, or raise http.connections_max, and if \
                            necessary the node's limit on open files";
             return Err(ApiError::new(Code::Overloaded, message));
@@ -220,14 +220,14 @@ pub(crate) fn protect(mut response: Response) -> Response {
     response
 }
 
-fn claim(state: Option<&AppState>, path: &str) -> Claim {
+fn entitlement(state: Option<&AppState>, path: &str) -> Entitlement {
     let rules = state.map(AppState::authorizer);
     if rules.is_some_and(|it| !it.has_any_right()) {
-        Claim::Nothing
+        Entitlement::Nothing
     } else if routes::is_for_operators(path) && rules.is_none_or(|it| it.check_monitor().is_ok()) {
-        Claim::FreeSlot
+        Entitlement::FreeSlot
     } else {
-        Claim::FairShare
+        Entitlement::FairShare
     }
 }
 

@@ -31,7 +31,7 @@ use crate::credentials::{Credentials, ValidToken};
 use crate::guard::Guard;
 use crate::origin::AllowedHosts;
 use crate::served::AnyNode;
-use crate::slots::{Activity, Claim, Usage};
+use crate::slots::{Activity, Entitlement, Usage};
 use crate::{Listener, Server, ServerError};
 
 /// The most requests in flight on one HTTP/2 connection. Further ones would wait in the client
@@ -329,7 +329,8 @@ impl Connection {
     ///
     /// An HTTP/2 connection without a claim ends after 256 requests.
     pub fn claim(&self, principal: &str) -> bool {
-        let has_slot = self.0.accepted.slot.begin(principal, Claim::FairShare, Activity::Reading);
+        let has_slot =
+            self.0.accepted.slot.begin(principal, Entitlement::FairShare, Activity::Reading);
         self.0.is_claimed.store(has_slot, Relaxed);
         has_slot
     }

@@ -40,7 +40,7 @@ pub(crate) struct Usage {
 
 /// What an authenticated request asks for its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub(crate) enum Entitlement {
     /// The connection stays anonymous.
     Nothing,
     /// A slot if one is free. Otherwise the connection stays anonymous.
@@ -167,7 +167,12 @@ pub(crate) struct Slot {
 
 impl Slot {
     /// Records the start of an authenticated request. Returns false if there is no room for it.
-    pub(crate) fn begin(&self, principal: &str, claim: Claim, activity: Activity) -> bool {
+    pub(crate) fn begin(
+        &self,
+        principal: &str,
+        entitlement: Entitlement,
+        activity: Activity,
+    ) -> bool {
         let mut table = self.slots.table();
         let is_full = table.authenticated.len() >= self.slots.max;
         if let Some(held) = table.authenticated.get_mut(&self.id) {
@@ -179,7 +184,9 @@ impl Slot {
         } else if !table.anonymous.contains_key(&self.id) {
             // An evicted connection is about to end, and must not begin a write.
             return false;
-        } else if claim == Claim::Nothing || (claim == Claim::FreeSlot && is_full) {
+        } else if entitlement == Entitlement::Nothing
+            || (entitlement == Entitlement::FreeSlot && is_full)
+        {
             return true;
         } else if is_full && table.make_room(self.slots.name, principal).is_none() {
             table.totals.refusals += 1;

@@ -12,7 +12,8 @@
 //! to one consensus *group*, which orders its frames. A *driver* implements consensus.
 //!
 //! This crate contains traits and plain types. It depends on no other quorate crate and on no
-//! runtime, and is all you need to write a driver, a transport or a state machine.
+//! runtime. A transport or a state machine needs only this crate; a driver also needs
+//! `quorate-driver-api`.
 //!
 //! # Guarantees of every driver
 //!

@@ -1,4 +1,4 @@
-//! The trait that every driver implements, and its convenience methods.
+//! The trait through which applications use a node or a client, and its convenience methods.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -26,7 +26,7 @@ use crate::group::state_limit::StateLimit;
 use crate::group::world::{World, moving};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::state::extension::TypesExtension;
-use crate::state::guard::catching;
+use crate::state::panics::catching;
 use crate::state::registry::Registry;
 use crate::state::status::of_group;
 use crate::state::{Codecs, Replicated, TypeStatus, wire};

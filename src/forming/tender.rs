@@ -17,8 +17,8 @@ use super::troubles::{self, GRACE_PERIOD, Troubles};
 use crate::ProblemKind;
 use crate::life::{End, Life};
 use crate::network::Network;
-use crate::note_file::{DataNote, NoteFile};
 use crate::problems::Reports;
+use crate::start_file::{BoundFile, StartFile};
 
 const TICK: Duration = Duration::from_secs(1);
 const SETTLED_INTERVAL: Duration = Duration::from_secs(30);
@@ -63,7 +63,7 @@ struct State {
 }
 
 /// What decides whether a settled node introduces itself again.
-struct Rounds {
+struct Pacing {
     last: Instant,
     /// The rounds since the node last found itself at its address.
     misses: u32,
@@ -105,8 +105,8 @@ impl Tender {
     /// Runs until the replicator is gone.
     pub(super) async fn run(
         self: Arc<Self>,
-        addresses: NoteFile,
-        founding: DataNote,
+        addresses: StartFile,
+        founding: BoundFile,
         reports: Arc<Reports>,
     ) {
         let troubles = Troubles::new(Arc::clone(&reports));
@@ -118,11 +118,11 @@ impl Tender {
 
     async fn keep_introducing(
         &self,
-        mut addresses: NoteFile,
-        mut founding: DataNote,
+        mut addresses: StartFile,
+        mut founding: BoundFile,
         mut troubles: Troubles,
     ) -> Option<()> {
-        let mut rounds = Rounds { last: self.began, misses: 0, repeats: REPEATS_MAX };
+        let mut rounds = Pacing { last: self.began, misses: 0, repeats: REPEATS_MAX };
         loop {
             let observed = self.observe()?;
             let own = self.introduction(&observed);
@@ -152,7 +152,7 @@ impl Tender {
     }
 
     /// Returns whether a round of introductions is due although this node is settled.
-    fn is_due(&self, rounds: &Rounds, observed: &Observed) -> bool {
+    fn is_due(&self, rounds: &Pacing, observed: &Observed) -> bool {
         let (state, founders) = (self.state(), self.settings.secret.founders());
         // A lone founder that has lost its disk must hear of its cluster before it founds another.
         let guards_founder = matches!(founders, [only] if state.book.get(self.node) != Some(only));
@@ -171,7 +171,7 @@ impl Tender {
     }
 
     /// Introduces this node at all addresses that it knows, and takes in the answers.
-    async fn round(&self, own: &Introduction, rounds: &mut Rounds) -> Option<Answers> {
+    async fn round(&self, own: &Introduction, rounds: &mut Pacing) -> Option<Answers> {
         let mut addresses = self.settings.seeds();
         addresses.extend(self.state().book.iter().map(|(_, address)| address.to_owned()));
         // A restored or recovered cluster may be a test copy, which the production cluster must not
@@ -211,7 +211,7 @@ impl Tender {
             (true, false) => (0, rounds.repeats.saturating_sub(1)),
             (false, _) => (rounds.misses.saturating_add(1), REPEATS_MAX),
         };
-        *rounds = Rounds { last: Instant::now(), misses, repeats };
+        *rounds = Pacing { last: Instant::now(), misses, repeats };
         Some(answers)
     }
 

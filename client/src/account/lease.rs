@@ -25,7 +25,7 @@ struct Times {
 impl Lease {
     /// Returns whether a write must renew the lease first. One write does so early, so that the
     /// other writes of a busy principal never wait.
-    pub(crate) fn claim_renewal(&self) -> bool {
+    pub(crate) fn take_renewal(&self) -> bool {
         self.times().as_mut().is_none_or(|times| {
             let is_due = times.renew_at <= Instant::now();
             if is_due {
@@ -55,11 +55,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn one_write_renews_early_and_all_wait_once_the_lease_has_ended() {
         let lease = Lease::default();
-        let claims = || [(); 2].map(|()| lease.claim_renewal());
-        assert_eq!(claims(), [true, true]);
+        let taken = || [(); 2].map(|()| lease.take_renewal());
+        assert_eq!(taken(), [true, true]);
         lease.renew(Instant::now());
         for expected in [[false, false], [true, false], [true, true]] {
-            assert_eq!(claims(), expected);
+            assert_eq!(taken(), expected);
             tokio::time::advance(WRITE_LEASE / 2).await;
         }
     }

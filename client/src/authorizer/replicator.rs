@@ -73,7 +73,7 @@ impl AuthorizedReplicator {
     /// must wait for. Renewals of locks are never throttled.
     fn try_admit(&self, frames: &[Frame]) -> Result<Share, Wait> {
         let Rights { account, shards, .. } = &*self.rights;
-        let barrier = frames.first().filter(|_| account.lease.claim_renewal());
+        let barrier = frames.first().filter(|_| account.lease.take_renewal());
         let is_paced =
             account.pace.has_debt() && !frames.iter().all(|it| shards.is_renewal(&it.payload));
         let (bytes, may_go) = (weight(frames), barrier.is_none() && !is_paced);

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::validators::{RETRY_PAUSE, Validators, names};
 use crate::call::Unanswered;
 use crate::links::NoLink;
-use crate::protocol::{self, Refusal, Request};
+use crate::protocol::{self, ReadFailure, Request};
 use crate::samples::{self, Digest, Samples};
 
 /// How long the slower nodes have to end a disagreement, before the others are asked again.
@@ -45,7 +45,7 @@ struct Answers {
 
 impl Validators {
     /// Returns the first answer that enough validators give, or that `merge` derives.
-    pub(crate) async fn read<T: DeserializeOwned, E: From<ReadError> + Refusal>(
+    pub(crate) async fn read<T: DeserializeOwned, E: From<ReadError> + ReadFailure>(
         &self,
         request: &Request,
         deadline: Instant,
@@ -58,7 +58,7 @@ impl Validators {
         self.unless_closed(self.compare(request, deadline, merge)).await.ok_or(ReadError::Closed)?
     }
 
-    async fn compare<T: DeserializeOwned, E: From<ReadError> + Refusal>(
+    async fn compare<T: DeserializeOwned, E: From<ReadError> + ReadFailure>(
         &self,
         request: &Request,
         deadline: Instant,
@@ -169,7 +169,7 @@ impl Answers {
 }
 
 /// Returns whether an error only describes its node, so that another one may serve the read.
-fn is_of_node(error: &impl Refusal) -> bool {
+fn is_of_node(error: &impl ReadFailure) -> bool {
     let kind = error.of_node().map(ReadError::kind);
     matches!(kind, Some(ErrorKind::Unavailable | ErrorKind::Closed | ErrorKind::Fault))
 }

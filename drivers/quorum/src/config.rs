@@ -41,7 +41,8 @@ pub struct QuorumConfig {
     /// No timeout is longer than this, and neither is the wait for a large batch.
     #[serde(with = "humantime_serde")]
     pub timeout_max: Duration,
-    /// How often votes are sent again while nothing is decided. From 1 ms to `timeout_max`.
+    /// The pause before votes are sent again while nothing is decided. Each further round adds
+    /// three times `timeout_delta`. From 1 ms to `timeout_max`.
     #[serde(with = "humantime_serde")]
     pub rebroadcast_interval: Duration,
 }

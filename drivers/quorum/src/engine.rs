@@ -14,11 +14,11 @@
 
 mod absent;
 mod catch_up;
-mod claims;
 mod consensus;
 mod decision;
 mod evidence;
 mod far_behind;
+mod frontiers;
 mod gate;
 mod history_check;
 pub(crate) mod inheriting;
@@ -121,7 +121,7 @@ impl Engine for QuorumEngine {
             Input::Fetched { ticket, entries } => {
                 self.catch_up.on_fetched(ticket, &entries, view, out);
             }
-            Input::Read(id) => self.reads.start(id, self.claim(), view, out),
+            Input::Read(id) => self.reads.start(id, self.frontier(), view, out),
             Input::Checkpointed { index, mark, trim_below, .. } => {
                 if self.log.record_checkpoint(index, &mark, view) {
                     self.catch_up.on_checkpoint(view, &self.log, out);
@@ -277,7 +277,7 @@ impl Engine for QuorumEngine {
 
     fn knows_all(&self) -> Result<(), String> {
         let why_not_voting = || self.voting_status.why_not_voting(&self.view, &self.keys);
-        inheriting::knows_all(&self.view, self.claim().ok_or_else(why_not_voting))
+        inheriting::knows_all(&self.view, self.frontier().ok_or_else(why_not_voting))
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
@@ -389,17 +389,17 @@ impl QuorumEngine {
             PeerMessage::Attestation { index, signature } => {
                 self.catch_up.on_attestation(from, (index, signature), view, log, keys, out);
             }
-            // A node without a state still sends its claim for the reads of its peers. It cannot
+            // A node without a state still sends its frontier for the reads of its peers. It cannot
             // vote on a new height, so it ignores the roll call.
             PeerMessage::Read { nonce: reads::ROLL_CALL } if view.is_state_lost => {}
-            PeerMessage::Read { nonce } => reads::reply(from, nonce, self.claim(), view, out),
-            PeerMessage::Claim { nonce: reads::ROLL_CALL, height } => {
+            PeerMessage::Read { nonce } => reads::reply(from, nonce, self.frontier(), view, out),
+            PeerMessage::Frontier { nonce: reads::ROLL_CALL, height } => {
                 self.change_handler(out).on_roll_call(from, height);
             }
-            PeerMessage::Claim { nonce, height } => self.reads.on_claim(from, nonce, height),
+            PeerMessage::Frontier { nonce, height } => self.reads.on_frontier(from, nonce, height),
             PeerMessage::Hello { incarnation, since } => {
-                let (directory, claim) = ((incarnation, since), self.consensus.claim(view));
-                self.voting_status.on_hello(from, directory, claim, view, &mut self.gate, out);
+                let (directory, frontier) = ((incarnation, since), self.consensus.frontier(view));
+                self.voting_status.on_hello(from, directory, frontier, view, &mut self.gate, out);
             }
             PeerMessage::Welcome { incarnation, since, answer } => {
                 let (directory, gate) = ((incarnation, since), &mut self.gate);
@@ -521,9 +521,9 @@ impl QuorumEngine {
         self.voting_status.votes(&self.view, &self.keys)
     }
 
-    /// Returns this node's [claim](claims), or `None` if it does not vote.
-    fn claim(&self) -> Option<u64> {
-        self.votes().then(|| self.consensus.claim(&self.view))
+    /// Returns this node's [frontier](frontiers), or `None` if it does not vote.
+    fn frontier(&self) -> Option<u64> {
+        self.votes().then(|| self.consensus.frontier(&self.view))
     }
 
     fn current_proposer(&self) -> NodeId {

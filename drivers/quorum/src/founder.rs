@@ -114,8 +114,8 @@ fn founds(key: &Path, directory: &[u8; 16]) -> Result<bool, FoundingError> {
         return Ok(noted == name);
     }
     let Some(text) = read(&permission)? else { return Ok(false) };
-    let permission: Permission =
-        toml::from_str(&text).map_err(|error| FoundingError::Malformed(permission, Box::new(error)))?;
+    let permission: Permission = toml::from_str(&text)
+        .map_err(|error| FoundingError::Malformed(permission, Box::new(error)))?;
     if permission.until < unix_time() {
         return Ok(false);
     }

@@ -32,7 +32,7 @@ pub fn said(chain: &ChainId, message: &Message) -> Option<Message> {
             message::heights(chain, heights.map(|((head, proof), body)| (head, proof, body)))
         }
         PeerMessage::Read { nonce } => message::read(chain, nonce),
-        PeerMessage::Claim { nonce, height } => message::claim(chain, nonce, height),
+        PeerMessage::Frontier { nonce, height } => message::frontier(chain, nonce, height),
         PeerMessage::Hello { incarnation, since } => message::hello(chain, &incarnation, since),
         PeerMessage::Welcome { incarnation, since, answer } => {
             message::welcome(chain, (&incarnation, since), answer)

@@ -32,7 +32,7 @@ const WAKE: u8 = 3;
 const ASK: u8 = 4;
 const HEIGHTS: u8 = 5;
 const READ: u8 = 6;
-const CLAIM: u8 = 7;
+const FRONTIER: u8 = 7;
 const HELLO: u8 = 8;
 const WELCOME: u8 = 9;
 const APPROVALS: u8 = 10;
@@ -70,10 +70,10 @@ pub(crate) enum PeerMessage {
     Heights(Vec<CertifiedBlock>),
     /// Tracks a large response to the request for the heights from `first` on.
     Delivery { first: u64, step: Delivery },
-    /// Requests the receiver's claim for a linearizable read.
+    /// Asks a validator for its frontier. A linearizable read needs that of a quorum.
     Read { nonce: u64 },
     /// Reply to `Read`: the last height that the sender has precommitted to or knows to be decided.
-    Claim { nonce: u64, height: u64 },
+    Frontier { nonce: u64, height: u64 },
     /// Announces the sender's directory id, and the height since which it is a validator.
     Hello { incarnation: [u8; 16], since: u64 },
     /// Reply to `Hello`.
@@ -112,9 +112,9 @@ pub(crate) enum Delivery {
 pub(crate) struct Answer {
     /// Whether the responder confirms the id.
     pub(crate) is_confirmed: bool,
-    /// The responder's claim.
-    pub(crate) claim: u64,
-    /// Whether the responder may vote. If not, it may have claimed more with an earlier directory.
+    /// The responder's frontier.
+    pub(crate) frontier: u64,
+    /// Whether the responder may vote. If not, it may have reported more with an earlier directory.
     pub(crate) votes: bool,
 }
 
@@ -246,8 +246,8 @@ pub(crate) fn read(chain: &ChainId, nonce: u64) -> Message {
     plain(to)
 }
 
-pub(crate) fn claim(chain: &ChainId, nonce: u64, height: u64) -> Message {
-    let mut to = begin(chain, CLAIM);
+pub(crate) fn frontier(chain: &ChainId, nonce: u64, height: u64) -> Message {
+    let mut to = begin(chain, FRONTIER);
     to.u64(nonce).u64(height);
     plain(to)
 }
@@ -307,10 +307,10 @@ pub(crate) fn hello(chain: &ChainId, incarnation: &[u8; 16], since: u64) -> Mess
 pub(crate) fn welcome(
     chain: &ChainId,
     (incarnation, since): (&[u8; 16], u64),
-    Answer { is_confirmed, claim, votes }: Answer,
+    Answer { is_confirmed, frontier, votes }: Answer,
 ) -> Message {
     let mut to = begin(chain, WELCOME);
-    to.raw(incarnation).u64(since).bool(is_confirmed).u64(claim).bool(votes);
+    to.raw(incarnation).u64(since).bool(is_confirmed).u64(frontier).bool(votes);
     plain(to)
 }
 
@@ -366,7 +366,7 @@ impl PeerMessage {
                 Self::Heights(heights)
             }
             READ => Self::Read { nonce: from.u64()? },
-            CLAIM => Self::Claim { nonce: from.u64()?, height: from.u64()? },
+            FRONTIER => Self::Frontier { nonce: from.u64()?, height: from.u64()? },
             HELLO => Self::Hello { incarnation: from.array()?, since: from.u64()? },
             TIME => Self::Time { log_time: from.u64()?, asks: from.bool()? },
             PROBE => Self::Probe { height: from.u64()?, round: from.u32()?, asks: from.bool()? },
@@ -388,7 +388,7 @@ impl PeerMessage {
                 since: from.u64()?,
                 answer: Answer {
                     is_confirmed: from.bool()?,
-                    claim: from.u64()?,
+                    frontier: from.u64()?,
                     votes: from.bool()?,
                 },
             },

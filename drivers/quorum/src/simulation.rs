@@ -99,7 +99,7 @@ pub fn hear(chain: &ChainId, message: &Message) -> Option<Heard> {
                 Heard::Votes(votes.filter_map(|(node, vote)| ballot_of(node, &vote)).collect())
             }
         }
-        PeerMessage::Claim { nonce, height } => Heard::Claim { nonce, height },
+        PeerMessage::Frontier { nonce, height } => Heard::Claim { nonce, height },
         PeerMessage::Heights(heights) => {
             let ballots = |proved: &CertifiedBlock| ballots_of(&proved.proof).unwrap_or_default();
             Heard::Heights(heights.iter().map(ballots).collect())
@@ -194,7 +194,7 @@ pub fn time(chain: &ChainId, log_time: LogTime) -> Message {
 
 /// Builds a reply to a read query.
 pub fn claim(chain: &ChainId, nonce: u64, height: u64) -> Message {
-    message::claim(chain, nonce, height)
+    message::frontier(chain, nonce, height)
 }
 
 /// Returns the header and certificate of a mark's height.

@@ -1,4 +1,4 @@
-//! Step-by-step tests in the style of etcd's data-driven tests: `tests/transcripts/*.txt`.
+//! Reaction-by-step tests in the style of etcd's data-driven tests: `tests/transcripts/*.txt`.
 //!
 //! A file lists commands, with their expected output after `----`. Regenerate the output with
 //! `QUORATE_REWRITE=1 cargo test -p quorate-driver-raft transcripts`, and review the diff before

@@ -29,7 +29,7 @@ use quorate_replicator::planted;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
-use super::space::{SpaceClaim, Urgency};
+use super::space::{SpaceDemand, Urgency};
 use super::worth::Worth;
 use crate::config::{CheckpointPolicy, Retain};
 
@@ -250,7 +250,7 @@ impl Compaction {
 
     /// Returns what the group needs of the disk. The size of the state omits the values of types,
     /// which may have grown if the log `has_commands`.
-    pub(crate) fn claim(&mut self, applied: Index, has_commands: bool, now: Now) -> SpaceClaim {
+    pub(crate) fn demand(&mut self, applied: Index, has_commands: bool, now: Now) -> SpaceDemand {
         let state_bytes = self.state_bytes();
         // Few machines store all that they are sent.
         let is_size_unknown = self.is_used() && (state_bytes == 0 || has_commands);
@@ -258,7 +258,7 @@ impl Compaction {
         // The newest piece always stays, but the policy may not ask for it.
         let retains_any =
             self.retain.bytes > 0 || now.saturating_sub(self.applied_at) < self.retain.age;
-        SpaceClaim {
+        SpaceDemand {
             covered: self.stored,
             applied,
             is_unchanged: !self.is_used(),

@@ -5,7 +5,7 @@ use quorate_storage::Index;
 /// What a group needs of the disk that it shares with other groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct SpaceClaim {
+pub struct SpaceDemand {
     /// The index of the stored checkpoint.
     pub covered: Index,
     /// The last applied index, which the next checkpoint can cover.

@@ -1,4 +1,4 @@
-//! The core's part in sharing the disk: what the group claims, and what it gives up.
+//! The core's part in sharing the disk: what the group needs, and what it gives up.
 
 use quorate_driver_api::Now;
 use quorate_replicator::Event;
@@ -6,22 +6,22 @@ use quorate_storage::Index;
 
 use super::HostCore;
 use crate::calls::responders::Responders;
-use crate::checkpoints::space::{SpaceClaim, Urgency};
+use crate::checkpoints::space::{SpaceDemand, Urgency};
 use crate::effects::Effects;
 
 impl<C: Responders> HostCore<C> {
     /// Returns what the group needs of the disk.
-    pub fn space_claim(&mut self, now: Now) -> SpaceClaim {
+    pub fn space_demand(&mut self, now: Now) -> SpaceDemand {
         let has_commands = self.state.application().is_some_and(|it| it.would_replay());
-        let mut claim = self.checkpoints.schedule.claim(self.state.applied(), has_commands, now);
+        let mut demand = self.checkpoints.schedule.demand(self.state.applied(), has_commands, now);
         // The members compare the checkpoints of an application.
-        claim.is_checkpoint_outdated &= !self.has_application;
+        demand.is_checkpoint_outdated &= !self.has_application;
         // Log only stays for a peer if the engine has been asked to trim it, and has not.
-        let is_held = !self.engine.has_inputs() && self.log.first() < claim.peers_below;
+        let is_held = !self.engine.has_inputs() && self.log.first() < demand.peers_below;
         if !(is_held && self.status.has_others()) {
-            claim.peers_below = 0;
+            demand.peers_below = 0;
         }
-        claim
+        demand
     }
 
     /// Reports that the running checkpoint did not fit, and that the shell adds its pairs to the
@@ -71,7 +71,7 @@ impl<C: Responders> HostCore<C> {
     }
 
     /// Returns by how much the next checkpoints may enlarge their file.
-    #[deprecated(note = "use `space_claim`")]
+    #[deprecated(note = "use `space_demand`")]
     pub const fn checkpoint_room(&self) -> u64 {
         self.checkpoints.schedule.state_bytes().saturating_mul(3)
     }

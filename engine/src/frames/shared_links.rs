@@ -11,9 +11,9 @@ use quorate_driver_api::Now;
 use quorate_replicator::GroupId;
 
 /// Undecided bytes count only while a link of this rate could be carrying them, and at most for
-/// [`CLAIM_TIME_MAX`]. A group that decides nothing thus cannot stop the others.
+/// [`RESERVATION_TIME_MAX`]. A group that decides nothing thus cannot stop the others.
 const BYTES_PER_MS_MIN: usize = 80;
-const CLAIM_TIME_MAX: Duration = Duration::from_secs(10);
+const RESERVATION_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A group keeps its place in the queue for this long while it cannot send, such as in an election.
 const PLACE_KEPT_FOR: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub struct SharedLinks {
 #[derive(Debug, Default)]
 struct Window {
     /// The undecided bytes of each group, and until when they count.
-    claims: BTreeMap<GroupId, (usize, Now)>,
+    reservations: BTreeMap<GroupId, (usize, Now)>,
     /// The groups that wait for room, oldest first, and until when each keeps its place.
     queue: Vec<(GroupId, Now)>,
 }
@@ -71,8 +71,10 @@ impl SharedLinks {
         let mut rivals = Rivals::default();
         for (window, bytes) in self.windows.iter_mut().zip(&mut rivals.bytes) {
             window.queue.retain(|(_, until)| now < *until);
-            for (_, claim) in window.claims.iter().filter(|it| *it.0 != group && now < it.1.1) {
-                (rivals.groups, *bytes) = (rivals.groups + 1, *bytes + claim.0);
+            for (_, reservation) in
+                window.reservations.iter().filter(|it| *it.0 != group && now < it.1.1)
+            {
+                (rivals.groups, *bytes) = (rivals.groups + 1, *bytes + reservation.0);
             }
             rivals.groups += window.queue.iter().filter(|it| it.0 != group).count();
             if window.next().is_some_and(|next| next != group) {
@@ -86,7 +88,7 @@ impl SharedLinks {
         for (window, usage) in self.windows.iter_mut().zip(usage) {
             let next = window.next();
             window.update_queue(group, usage, now);
-            if window.update_claim(group, usage, now) || window.next() != next {
+            if window.update_reservation(group, usage, now) || window.next() != next {
                 self.due.extend(window.next().filter(|next| *next != group));
             }
         }
@@ -110,17 +112,18 @@ impl Window {
         }
     }
 
-    /// Returns whether the claim has shrunk.
-    fn update_claim(&mut self, group: GroupId, usage: Usage, now: Now) -> bool {
-        let (bytes, before) = (usage.undecided_bytes, self.claims.get(&group).map_or(0, |it| it.0));
+    /// Returns whether the reservation has shrunk.
+    fn update_reservation(&mut self, group: GroupId, usage: Usage, now: Now) -> bool {
+        let (bytes, before) =
+            (usage.undecided_bytes, self.reservations.get(&group).map_or(0, |it| it.0));
         if bytes == 0 {
-            self.claims.remove(&group);
+            self.reservations.remove(&group);
         } else if before == 0 || usage.has_sent {
-            let all = self.claims.values().fold(bytes, |sum, it| sum + it.0) - before;
+            let all = self.reservations.values().fold(bytes, |sum, it| sum + it.0) - before;
             let time = Duration::from_millis((all / BYTES_PER_MS_MIN) as u64);
-            self.claims.insert(group, (bytes, now + time.min(CLAIM_TIME_MAX)));
+            self.reservations.insert(group, (bytes, now + time.min(RESERVATION_TIME_MAX)));
         } else {
-            self.claims.entry(group).and_modify(|claim| claim.0 = bytes);
+            self.reservations.entry(group).and_modify(|reservation| reservation.0 = bytes);
         }
         bytes < before
     }

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 
 use crate::threads::command::{Command, ForGroup};
-use crate::threads::inbox::Refused;
+use crate::threads::inbox::NotQueued;
 use crate::threads::shared::Shared;
 
 /// Each backup keeps disk space in use. Two allow a manual one beside a scheduled one.
@@ -158,8 +158,8 @@ impl Backups {
     ) -> Result<T, BackupSourceError> {
         let (responder, answer) = oneshot::channel();
         self.shared.inbox.request(make_command(responder)).map_err(|refused| match refused {
-            Refused::Full => BackupSourceError::new("too many requests are pending; try again"),
-            Refused::Closed => closed(),
+            NotQueued::Full => BackupSourceError::new("too many requests are pending; try again"),
+            NotQueued::Closed => closed(),
         })?;
         answer.await.map_err(|_| closed())
     }

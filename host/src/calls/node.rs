@@ -29,10 +29,10 @@ use tokio::task::coop;
 use crate::calls::backup::Backups;
 use crate::calls::pinned::HostPinned;
 use crate::calls::routing::Routing;
-use crate::calls::{peer_notes, proved};
+use crate::calls::{peer_status, proved};
 use crate::peers::snapshots::Snapshots;
 use crate::threads::command::{Command, ForGroup};
-use crate::threads::inbox::Refused;
+use crate::threads::inbox::NotQueued;
 use crate::threads::shared::{BLOCKED_AFTER, Shared};
 use crate::threads::waiters::{AdminAnswer, Timed};
 use crate::threads::watchdog::Watchdog;
@@ -142,7 +142,7 @@ impl HostNode {
         &self,
         group: usize,
         make_command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> ForGroup,
-        refused: impl FnOnce(Refused) -> E,
+        refused: impl FnOnce(NotQueued) -> E,
         lost: E,
     ) -> Result<T, E> {
         self.enqueue(group, make_command).map_err(refused)?.await.unwrap_or(Err(lost))
@@ -154,7 +154,7 @@ impl HostNode {
         &self,
         group: usize,
         make_command: impl FnOnce(oneshot::Sender<T>) -> ForGroup,
-    ) -> Result<oneshot::Receiver<T>, Refused> {
+    ) -> Result<oneshot::Receiver<T>, NotQueued> {
         let (responder, answer) = oneshot::channel();
         self.shared.inbox.request(Command::Group(group, make_command(responder)))?;
         Ok(answer)
@@ -167,12 +167,12 @@ impl HostNode {
         admitted.map_err(|reason| ProposeError::Invalid { reason })
     }
 
-    fn read_refused(&self, refused: Refused) -> ReadError {
+    fn read_refused(&self, refused: NotQueued) -> ReadError {
         match refused {
-            Refused::Full => {
+            NotQueued::Full => {
                 ReadError::Overloaded { resource: Resource::Reads, limit: self.requests_max as u64 }
             }
-            Refused::Closed => ReadError::Closed,
+            NotQueued::Closed => ReadError::Closed,
         }
     }
 }
@@ -331,7 +331,7 @@ impl Replicator for HostNode {
         };
         let health = self.current_health(health);
         if let (Some(transport), Some(snapshots)) = (&self.transport, &self.snapshots) {
-            peer_notes::add(&mut groups, &transport.peers(), snapshots);
+            peer_status::add(&mut groups, &transport.peers(), snapshots);
         }
         let mut status = Status::new(self.node, self.driver, self.durability, health);
         status.groups = groups;
@@ -343,7 +343,7 @@ impl Replicator for HostNode {
     fn group_status(&self, group: GroupId) -> Option<GroupStatus> {
         let mut found = self.shared.status_cache().group(group.number() as usize);
         if let (Some(transport), Some(snapshots)) = (&self.transport, &self.snapshots) {
-            peer_notes::add(found.as_mut_slice(), &transport.peers(), snapshots);
+            peer_status::add(found.as_mut_slice(), &transport.peers(), snapshots);
         }
         found
     }
@@ -499,10 +499,10 @@ impl HostNode {
     ) -> Result<(), AdminError> {
         let answer = self.enqueue(group, make_command);
         let answer = answer.map_err(|refused| match refused {
-            Refused::Full => AdminError::Refused {
+            NotQueued::Full => AdminError::Refused {
                 reason: "too many requests are pending; try again".to_owned(),
             },
-            Refused::Closed => AdminError::Closed,
+            NotQueued::Closed => AdminError::Closed,
         })?;
         let reason = match self.watchdog.wait(answer, deadline).await {
             Some(Ok(answer)) => return answer,

@@ -16,13 +16,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate_engine::engine::LogWrite;
-use quorate_engine::{SpaceClaim, Urgency};
+use quorate_engine::{SpaceDemand, Urgency};
 use quorate_replicator::{LogHolder, SpaceMetrics};
 use quorate_storage::{
     Body, CheckpointStore, Disk, Entry, Group, LogLimit, LogSpace, Record, SECTOR_BYTES,
 };
 
-use self::policy::{Actions, Claim, Volume};
+use self::policy::{Actions, Demand, Volume};
 pub(crate) use self::shortages::{Shortage, Shortages};
 pub(crate) use self::survey::{Sample, Survey};
 use crate::HostConfig;
@@ -163,7 +163,7 @@ impl Room {
     pub(crate) fn decide(
         &mut self,
         now: Duration,
-        cores: impl Iterator<Item = SpaceClaim>,
+        cores: impl Iterator<Item = SpaceDemand>,
         needs_log: &BTreeSet<usize>,
         is_backup_running: bool,
     ) -> SpaceMetrics {
@@ -173,17 +173,17 @@ impl Room {
             self.failure_counts_at = now + FAILURE_INTERVAL;
         }
         self.volume.is_backup_running = is_backup_running;
-        let claim = |(group, core): (usize, SpaceClaim)| {
+        let demand = |(group, core): (usize, SpaceDemand)| {
             let file = self.stores[group].upgrade().map(|it| it.space()).unwrap_or_default();
-            let mut claim = Claim { core, file, needs_log: needs_log.contains(&group) };
+            let mut demand = Demand { core, file, needs_log: needs_log.contains(&group) };
             if self.has_databases {
-                (claim.file.tree_bytes, claim.core.growth_bytes) = (0, 0);
+                (demand.file.tree_bytes, demand.core.growth_bytes) = (0, 0);
             }
-            claim
+            demand
         };
-        let claims = Vec::from_iter(cores.enumerate().map(claim));
+        let demands = Vec::from_iter(cores.enumerate().map(demand));
         let shares = |group: usize| self.log.shares(Group::new(group as u32));
-        self.actions = policy::decide(&self.volume, &claims, shares);
+        self.actions = policy::decide(&self.volume, &demands, shares);
         self.actions.counts_pages &= !self.has_databases;
         self.actions.allows_rewrites &= !self.has_databases;
         let stores = self.stores.iter().filter_map(Weak::upgrade);

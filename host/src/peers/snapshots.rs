@@ -98,7 +98,7 @@ impl Snapshots {
         Arc::clone(&self.shared.lacking_bytes)
     }
 
-    /// Sends the checkpoint at `index` to a node, with `head` as a note for the receiver's engine.
+    /// Sends the checkpoint at `index` to a node, with `head` for the receiver's engine.
     ///
     /// Pins the checkpoint before returning. If it is no longer the newest, the failure is reported
     /// immediately, and the engine requests the newer one. Otherwise, a running transfer of this
@@ -120,8 +120,8 @@ impl Snapshots {
 
     /// Returns whether a report is still valid.
     ///
-    /// A snapshot can be reported again with a new note while the engine discards it because of the
-    /// old note. An engine that acted on the second report would start its log after a deleted
+    /// A snapshot can be reported again with a new head while the engine discards it because of the
+    /// old head. An engine that acted on the second report would start its log after a deleted
     /// snapshot. The thread that [discards](Self::discard) snapshots must therefore call this
     /// before it passes a report to the engine.
     pub fn is_current(&self, group: GroupId, report: &SnapshotReport) -> bool {

@@ -63,8 +63,8 @@ impl Rounds {
         let limit = room.actions.limit;
         let needs_log = self.shared.status_cache().needs_log.clone();
         let is_backup_running = self.shared.log_holds.load(Ordering::SeqCst) > 0;
-        let claims = self.groups.iter_mut().map(|slot| slot.core.space_claim(now));
-        let space = room.decide(now, claims, &needs_log, is_backup_running);
+        let demands = self.groups.iter_mut().map(|slot| slot.core.space_demand(now));
+        let space = room.decide(now, demands, &needs_log, is_backup_running);
         self.shared.status_cache().metrics.space = space;
         let actions = &room.actions;
         self.shared.is_space_short.store(!actions.groups.is_empty(), Ordering::Relaxed);

@@ -58,7 +58,7 @@ pub(crate) trait Activity: Send + Sync {
 
 /// Why a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum NotQueued {
     /// The queue is at its limit.
     Full,
     /// The inbox is closed.
@@ -160,13 +160,13 @@ impl<T> Inbox<T> {
     }
 
     /// Enqueues a client request. The calling thread may run rounds.
-    pub(crate) fn request(&self, command: T) -> Result<(), Refused> {
+    pub(crate) fn request(&self, command: T) -> Result<(), NotQueued> {
         let mut state = self.lock();
         if !state.open {
-            return Err(Refused::Closed);
+            return Err(NotQueued::Closed);
         }
         if state.waiting.len() >= self.requests_max {
-            return Err(Refused::Full);
+            return Err(NotQueued::Full);
         }
         state.push(command);
         self.dispatch(state, ROUNDS_PER_CALL);

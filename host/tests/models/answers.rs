@@ -6,14 +6,14 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::command::{Command, ForGroup};
-use crate::inbox::{Inbox, Refused, Round};
+use crate::inbox::{Inbox, NotQueued, Round};
 use crate::runners::{DONE, explore_guests};
 use crate::sync::{Mutex, thread};
 
 /// Why a caller got no decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lost {
-    Refused(Refused),
+    Refused(NotQueued),
     CameTooLate,
     Unknown,
 }
@@ -97,7 +97,7 @@ fn check_answers(dies: Option<usize>) {
                 Err(Lost::Unknown) => assert!(dies.is_some(), "frame {frame} was not answered"),
             }
         }
-        assert!(matches!(propose(&inbox, 99), Err(Lost::Refused(Refused::Closed))));
+        assert!(matches!(propose(&inbox, 99), Err(Lost::Refused(NotQueued::Closed))));
     });
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use crate::inbox::{Activity, Refused, Round};
+use crate::inbox::{Activity, NotQueued, Round};
 use crate::runners::{AGAIN, DONE, Guests, explore_guests};
 use crate::sync::{Mutex, explore, once, thread};
 
@@ -19,7 +19,7 @@ fn requests_are_bounded_and_reports_are_not() {
         let inbox = Guests::Nobody.inbox(2);
         assert_eq!(inbox.request(1), Ok(()));
         assert_eq!(inbox.request(2), Ok(()));
-        assert_eq!(inbox.request(3), Err(Refused::Full));
+        assert_eq!(inbox.request(3), Err(NotQueued::Full));
         inbox.report_all([4]);
         assert_eq!(inbox.waiting(), 3);
         assert!(!inbox.is_blocked_for(Duration::ZERO), "no round runs");
@@ -30,7 +30,7 @@ fn requests_are_bounded_and_reports_are_not() {
         engine.join().unwrap();
         inbox.report(5);
         assert_eq!(inbox.close(), [5]);
-        assert_eq!(inbox.request(6), Err(Refused::Closed));
+        assert_eq!(inbox.request(6), Err(NotQueued::Closed));
     });
 }
 

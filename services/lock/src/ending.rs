@@ -15,10 +15,10 @@ pub(crate) struct Ending<'a> {
     kv: &'a Kv,
     shard: &'a ShardKey,
     target: Target<'a>,
-    step: Step<'a>,
+    step: Attempt<'a>,
 }
 
-enum Step<'a> {
+enum Attempt<'a> {
     AskProtocol,
     Direct(Request<'a, DirectBody<'a>>),
     WithIntent(Request<'a, (Target<'a>, Option<u64>)>),
@@ -35,7 +35,7 @@ enum DirectBody<'a> {
 
 impl<'a> Ending<'a> {
     pub(crate) fn new(kv: &'a Kv, shard: &'a ShardKey, target: Target<'a>) -> Self {
-        Self { kv, shard, target, step: Step::AskProtocol }
+        Self { kv, shard, target, step: Attempt::AskProtocol }
     }
 
     /// Ends the target with one unconditional write, which is safe if no client resumes it.
@@ -45,12 +45,12 @@ impl<'a> Ending<'a> {
             Target::Claim { name, holder } => (protocol::LEAVE, DirectBody::Leave(name, holder)),
             Target::Lease { id } => (protocol::REVOKE_LEASE, DirectBody::Revoke(id)),
         };
-        self.step = Step::Direct(Request::new(self.kv, self.shard, kind, body));
+        self.step = Attempt::Direct(Request::new(self.kv, self.shard, kind, body));
     }
 
     fn confirm(&mut self, intent: Option<u64>) {
         let body = (self.target, intent);
-        self.step = Step::WithIntent(Request::new(self.kv, self.shard, protocol::END, body));
+        self.step = Attempt::WithIntent(Request::new(self.kv, self.shard, protocol::END, body));
     }
 
     /// Ends the target, and returns whether this call has ended it. After an error, call again to
@@ -66,12 +66,12 @@ impl<'a> Ending<'a> {
         let mut had_intent = false;
         while !is_superseded() {
             match &mut self.step {
-                Step::AskProtocol => match self.supports_intents(deadline).await? {
+                Attempt::AskProtocol => match self.supports_intents(deadline).await? {
                     true => self.confirm(None),
                     false => self.skip_intent(),
                 },
-                Step::Direct(request) => return request.run(deadline).await,
-                Step::WithIntent(request) => match request.run(deadline).await? {
+                Attempt::Direct(request) => return request.run(deadline).await,
+                Attempt::WithIntent(request) => match request.run(deadline).await? {
                     Progress::Ended(existed) => return Ok(existed),
                     Progress::Intent(id) => {
                         self.confirm(Some(id));

@@ -8,7 +8,7 @@ use quorate_replicator::limits::RUN_SIGNATURE_BYTES_MAX;
 use quorate_replicator::{SessionId, Signer};
 
 use super::principal;
-use super::wire::{Attributed, claim_bytes};
+use super::wire::{Attributed, session_bytes};
 
 type Sign = dyn Fn(&[u8]) -> io::Result<Vec<u8>> + Send + Sync;
 
@@ -37,17 +37,17 @@ impl PrincipalKey {
     ///
     /// The name is invalid, or signing failed.
     pub fn attach(&self, signer: Signer) -> io::Result<Signer> {
-        let attribute = self.claim(signer.session())?;
+        let attribute = self.sign_session(signer.session())?;
         Ok(signer.with_payloads(attribute))
     }
 
     /// Signs `session`, and returns a function that attributes a payload of that session.
-    pub(crate) fn claim(
+    pub(crate) fn sign_session(
         &self,
         session: SessionId,
     ) -> io::Result<impl Fn(&[u8]) -> Bytes + Send + Sync + use<>> {
         principal::check_name(&self.principal).map_err(io::Error::other)?;
-        let signature = (self.sign)(&claim_bytes(&self.principal, session))?;
+        let signature = (self.sign)(&session_bytes(&self.principal, session))?;
         if signature.len() > RUN_SIGNATURE_BYTES_MAX {
             return Err(io::Error::other("the signature of the principal is too long"));
         }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use quorate_replicator::SessionId;
 
 use super::policy::Policy;
-use super::wire::{Attributed, claim_bytes};
+use super::wire::{Attributed, session_bytes};
 
 /// Returns whether `signature` is valid for `message` under the public `key` of a
 /// [`Policy`]. All nodes must return the same result.
@@ -21,11 +21,11 @@ const SESSIONS_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Signatures {
     pub(super) verifier: Option<Verifier>,
-    verified: Mutex<BTreeMap<SessionId, Claim>>,
+    verified: Mutex<BTreeMap<SessionId, Verified>>,
 }
 
 #[derive(Debug)]
-struct Claim {
+struct Verified {
     principal: String,
     key: String,
     signature: Vec<u8>,
@@ -47,20 +47,20 @@ impl Signatures {
         let Attributed { principal, signature, .. } = author;
         let Some(key) = policy.key(principal) else { return false };
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        if verified.get(&session).is_some_and(|claim| {
-            claim.principal == principal && claim.key == key && claim.signature == signature
+        if verified.get(&session).is_some_and(|it| {
+            it.principal == principal && it.key == key && it.signature == signature
         }) {
             return true;
         }
         let verify = self.verifier.expect("a machine without a verifier never installs keys");
-        if !verify(key, &claim_bytes(principal, session), signature) {
+        if !verify(key, &session_bytes(principal, session), signature) {
             return false;
         }
         if verified.len() >= SESSIONS_MAX {
             verified.clear();
         }
         let (principal, key) = (principal.into(), key.into());
-        verified.insert(session, Claim { principal, key, signature: signature.into() });
+        verified.insert(session, Verified { principal, key, signature: signature.into() });
         true
     }
 }

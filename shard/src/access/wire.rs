@@ -114,7 +114,7 @@ pub fn is_revocations_query(query: &[u8]) -> bool {
     query.starts_with(&header(READ_REVOCATIONS))
 }
 
-/// Returns the bytes that a principal signs to claim a session.
-pub(super) fn claim_bytes(principal: &str, session: SessionId) -> Vec<u8> {
+/// Returns the bytes that a principal signs to prove that a session is its own.
+pub(super) fn session_bytes(principal: &str, session: SessionId) -> Vec<u8> {
     [DOMAIN, session.as_bytes(), principal.as_bytes()].concat()
 }

@@ -302,7 +302,7 @@ impl Access {
         within: Duration,
     ) -> Result<bool, AccessError> {
         if let Some(key) = &self.key {
-            change = key.claim(kv.session().id()).map_err(AccessError::Signing)?(&change);
+            change = key.sign_session(kv.session().id()).map_err(AccessError::Signing)?(&change);
         }
         Ok(kv.call_encoded(shard, change, within).await?.answer)
     }

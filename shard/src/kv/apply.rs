@@ -8,7 +8,7 @@ use quorate_replicator::planted;
 
 use crate::extension::permission::Permission;
 use crate::kv::op::{Compare, Condition, Op, Transaction, TransactionOp, check_key};
-use crate::kv::reply::{self, StepResult};
+use crate::kv::reply::{self, EncodedResult};
 use crate::kv::row::KvRow;
 use crate::kv::{TABLE, kind};
 use crate::limits::REPLY_BYTES_MAX;
@@ -203,12 +203,12 @@ fn apply_transaction(
     let results: Vec<_> = done
         .iter()
         .map(|done| match done {
-            Done::Put { created } => StepResult::put(*created),
-            Done::Deleted { existed } => StepResult::deleted(*existed),
+            Done::Put { created } => EncodedResult::put(*created),
+            Done::Deleted { existed } => EncodedResult::deleted(*existed),
             Done::Got { key, created, modified, value } => {
-                StepResult::got(key, *created, *modified, value)
+                EncodedResult::got(key, *created, *modified, value)
             }
-            Done::Missing => StepResult::missing(),
+            Done::Missing => EncodedResult::missing(),
         })
         .collect();
     reply::write_transaction(answer, context.revision_reached(), succeeded, &results);

@@ -174,8 +174,8 @@ impl<'a> Op<'a> {
             Self::Transaction(Transaction { compare, then, otherwise }) => {
                 let compare: Vec<_> =
                     compare.iter().map(|compare| (bytes(compare.key), compare.condition)).collect();
-                let steps = |ops: &[TransactionOp<'a>]| -> Vec<Step<'a>> {
-                    ops.iter().map(|op| Step::from(*op)).collect()
+                let steps = |ops: &[TransactionOp<'a>]| -> Vec<EncodedOp<'a>> {
+                    ops.iter().map(|op| EncodedOp::from(*op)).collect()
                 };
                 envelope::encode_op(kind::TRANSACTION, &(compare, steps(then), steps(otherwise)))
             }
@@ -209,11 +209,11 @@ impl<'a> Op<'a> {
             }
             kind::TRANSACTION => {
                 type Compares<'a> = Bounded<(Borrowed<'a>, Condition<'a>), TRANSACTION_OPS_MAX>;
-                type Steps<'a> = Bounded<Step<'a>, TRANSACTION_OPS_MAX>;
-                let (compare, then, otherwise): (Compares<'a>, Steps<'a>, Steps<'a>) =
+                type EncodedOps<'a> = Bounded<EncodedOp<'a>, TRANSACTION_OPS_MAX>;
+                let (compare, then, otherwise): (Compares<'a>, EncodedOps<'a>, EncodedOps<'a>) =
                     envelope::decode_body(body)?;
                 let compare = compare.0.into_iter();
-                let ops = |steps: Steps<'a>| {
+                let ops = |steps: EncodedOps<'a>| {
                     steps.0.into_iter().map(TransactionOp::try_from).collect::<Result<_, _>>()
                 };
                 Self::Transaction(Transaction {
@@ -320,14 +320,14 @@ struct Borrowed<'a>(#[serde(borrow, with = "serde_bytes")] &'a [u8]);
 
 /// The encoding of a transaction step. Tags: 0 put, 1 delete, 2 get.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Step<'a>(
+struct EncodedOp<'a>(
     u8,
     #[serde(borrow, with = "serde_bytes")] &'a [u8],
     #[serde(borrow, with = "serde_bytes")] Option<&'a [u8]>,
     Option<u64>,
 );
 
-impl<'a> From<TransactionOp<'a>> for Step<'a> {
+impl<'a> From<TransactionOp<'a>> for EncodedOp<'a> {
     fn from(op: TransactionOp<'a>) -> Self {
         match op {
             TransactionOp::Put { key, value, ttl_ms } => Self(0, key, Some(value), ttl_ms),
@@ -337,14 +337,14 @@ impl<'a> From<TransactionOp<'a>> for Step<'a> {
     }
 }
 
-impl<'a> TryFrom<Step<'a>> for TransactionOp<'a> {
+impl<'a> TryFrom<EncodedOp<'a>> for TransactionOp<'a> {
     type Error = Refusal;
 
-    fn try_from(step: Step<'a>) -> Result<Self, Refusal> {
+    fn try_from(step: EncodedOp<'a>) -> Result<Self, Refusal> {
         match step {
-            Step(0, key, Some(value), ttl_ms) => Ok(Self::Put { key, value, ttl_ms }),
-            Step(1, key, None, None) => Ok(Self::Delete { key }),
-            Step(2, key, None, None) => Ok(Self::Get { key }),
+            EncodedOp(0, key, Some(value), ttl_ms) => Ok(Self::Put { key, value, ttl_ms }),
+            EncodedOp(1, key, None, None) => Ok(Self::Delete { key }),
+            EncodedOp(2, key, None, None) => Ok(Self::Get { key }),
             // This text is hashed into the history and must not change.
             _ => Err(Refusal::malformed("a step of its transaction is none that is known")),
         }

@@ -92,7 +92,7 @@ mod tag {
 /// The encoding of a step result: a tag (0 put, 1 deleted, 2 got, 3 not found), two numbers, key
 /// and value.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct StepResult<'a>(
+pub(crate) struct EncodedResult<'a>(
     u8,
     u64,
     u64,
@@ -100,7 +100,7 @@ pub(crate) struct StepResult<'a>(
     #[serde(borrow, with = "serde_bytes")] &'a [u8],
 );
 
-impl<'a> StepResult<'a> {
+impl<'a> EncodedResult<'a> {
     pub(crate) fn put(created: u64) -> Self {
         Self(0, created, 0, &[], &[])
     }
@@ -169,7 +169,7 @@ impl Reply {
                 Self::PrefixDeleted { revision, removed, more }
             }
             tag::TRANSACTION => {
-                type Results<'a> = Bounded<StepResult<'a>, TRANSACTION_OPS_MAX>;
+                type Results<'a> = Bounded<EncodedResult<'a>, TRANSACTION_OPS_MAX>;
                 let (revision, succeeded, results): (_, _, Results<'_>) = decode(body)?;
                 let read = results.0.iter().map(|result| read_result(answer, result));
                 let results = read.collect::<Result<_, _>>()?;
@@ -185,20 +185,23 @@ fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, AnswerError> {
     envelope::decode_body(body).map_err(|_| AnswerError::Malformed)
 }
 
-fn read_result(answer: &Bytes, result: &StepResult<'_>) -> Result<TransactionResult, AnswerError> {
+fn read_result(
+    answer: &Bytes,
+    result: &EncodedResult<'_>,
+) -> Result<TransactionResult, AnswerError> {
     Ok(match *result {
-        StepResult(0, created, 0, [], []) => TransactionResult::Put { created },
-        StepResult(1, existed @ 0..=1, 0, [], []) => {
+        EncodedResult(0, created, 0, [], []) => TransactionResult::Put { created },
+        EncodedResult(1, existed @ 0..=1, 0, [], []) => {
             TransactionResult::Deleted { existed: existed == 1 }
         }
-        StepResult(2, created, modified, key, value) => TransactionResult::Got(Some(Entry {
+        EncodedResult(2, created, modified, key, value) => TransactionResult::Got(Some(Entry {
             key: answer.slice_ref(key),
             value: answer.slice_ref(value),
             created,
             modified,
             expires: None,
         })),
-        StepResult(3, 0, 0, [], []) => TransactionResult::Got(None),
+        EncodedResult(3, 0, 0, [], []) => TransactionResult::Got(None),
         _ => return Err(AnswerError::Malformed),
     })
 }
@@ -208,7 +211,7 @@ pub(crate) fn write_transaction(
     answer: &mut Vec<u8>,
     revision: u64,
     succeeded: bool,
-    results: &[StepResult<'_>],
+    results: &[EncodedResult<'_>],
 ) {
     answer.push(tag::TRANSACTION);
     envelope::write_body(answer, &(revision, succeeded, results));

@@ -8,8 +8,8 @@ use quorate_replicator::{CheckpointPairs, GroupId, LogTime, Pair, Position};
 
 use super::catalog::{Catalog, Definition, GroupTypes, Shape, ValueId};
 use super::encoding::{Encoding, TRIALS_FROM_PROTOCOL};
-use super::guard::{catching, on_deep_stack};
 use super::image::Sketch;
+use super::panics::{catching, on_deep_stack};
 use super::recent_steps::RecentSteps;
 use super::steps::Steps;
 use super::stored::{self, Stored};

@@ -10,7 +10,7 @@ use super::encoding::legacy::protocol_5;
 use super::encoding::unstable::Unstable;
 use super::encoding::writer::{Error, Writer, Written};
 use super::encoding::{Encoding, decode, decode_request};
-use super::guard::catching;
+use super::panics::catching;
 
 /// How often a sample is decoded to detect a random order. A hash table with two entries keeps its
 /// order through all decodings in one of 10,000 cases.

@@ -29,7 +29,7 @@ use super::encoding::tree::Tree;
 use super::encoding::unstable::Unstable;
 use super::encoding::writer::{Error, Header, Writer, Written};
 use super::encoding::{Encoding, decode_nested, difference};
-use super::guard::catching;
+use super::panics::catching;
 use super::schema::Schema;
 use super::schema::paths::{self, Paths};
 use super::stored_map::{self, EntryEcho, Frozen, Pairs, pair_key};

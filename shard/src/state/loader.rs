@@ -8,7 +8,7 @@ use quorate_replicator::{RestoreError, ShardKey};
 use super::catalog::{Catalog, describe};
 use super::checkpoint::TypesState;
 use super::encoding::Encoding;
-use super::guard::on_deep_stack;
+use super::panics::on_deep_stack;
 use super::registry::{ADD_DEFAULTS, Registry, Type};
 use super::row::{self, TABLE};
 use super::schema::paths::Paths;

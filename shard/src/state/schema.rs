@@ -38,13 +38,17 @@ impl Schema {
 
     /// Returns the node within all options and newtypes.
     fn unwrapped(&self, id: Id) -> &Node {
+        self.wrappers(id).last().unwrap_or(&Node::Hidden)
+    }
+
+    /// Returns the node `id`, and while that is an option or a newtype, the node inside it.
+    fn wrappers(&self, id: Id) -> impl Iterator<Item = &Node> {
         let inner = |node: &&Node| match node {
             Node::Optional(id) | Node::Newtype(id) => Some(self.node(*id)),
             _ => None,
         };
         // The number is bounded, because wrapper types can form a cycle.
-        let nodes = std::iter::successors(Some(self.node(id)), inner).take(self.0.len() + 1);
-        nodes.last().unwrap_or(&Node::Hidden)
+        std::iter::successors(Some(self.node(id)), inner).take(self.0.len() + 1)
     }
 
     /// Returns whether a value can have fields that the schema does not show.
@@ -69,20 +73,16 @@ impl Schema {
 
     fn walk<'a>(
         &self,
-        mut id: Id,
+        id: Id,
         value: &'a Outline<'a>,
         doubts: &mut Doubts<'a>,
     ) -> Result<(), String> {
-        // The loop is bounded, because wrapper types can form a cycle.
-        for _ in &self.0 {
-            match (self.node(id), &value.form) {
-                (Node::Optional(_), Form::Nil) => return Ok(()),
-                (Node::Optional(inner) | Node::Newtype(inner), _) => id = *inner,
-                _ => break,
-            }
+        let is_nil = matches!(value.form, Form::Nil);
+        if is_nil && self.wrappers(id).any(|node| matches!(node, Node::Optional(_))) {
+            return Ok(());
         }
         let variant = |name: &str| format!("the variant `{name:.64}`");
-        match (self.node(id), &value.form) {
+        match (self.unwrapped(id), &value.form) {
             (Node::Integer(min, max), Form::Integer(it))
                 if *it < (*min).into() || *it > (*max).into() =>
             {

@@ -19,7 +19,7 @@ pub(super) struct PageSums(Arc<Mutex<Vec<u32>>>);
 impl PageSums {
     /// Makes a read of `file` fail if a page differs from its last write, or from an earlier read.
     pub(super) fn guard(&self, file: Box<dyn DiskFile>) -> Box<dyn DiskFile> {
-        Box::new(GuardedFile { file, sums: self.clone() })
+        Box::new(CheckedFile { file, sums: self.clone() })
     }
 
     /// Returns the end of the last page that was read or written.
@@ -66,12 +66,12 @@ const fn page_of(offset: u64) -> usize {
 }
 
 #[derive(Debug)]
-struct GuardedFile {
+struct CheckedFile {
     file: Box<dyn DiskFile>,
     sums: PageSums,
 }
 
-impl DiskFile for GuardedFile {
+impl DiskFile for CheckedFile {
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         self.file.read_at(offset, bytes)?;
         self.sums.compare(offset, bytes)

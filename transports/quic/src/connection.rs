@@ -17,7 +17,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::congestion::flush_close;
 use crate::probe::{self, Writes};
-use crate::socket::Refusals;
+use crate::socket::ClosedPorts;
 use crate::windows;
 
 /// The code with which a stream is reset.
@@ -39,11 +39,15 @@ pub(crate) struct QuicConnection {
     /// Whether this end is a client.
     is_client: bool,
     writes: Arc<Writes>,
-    refusals: Refusals,
+    refusals: ClosedPorts,
 }
 
 impl QuicConnection {
-    pub(crate) fn new(connection: quinn::Connection, is_client: bool, refusals: Refusals) -> Self {
+    pub(crate) fn new(
+        connection: quinn::Connection,
+        is_client: bool,
+        refusals: ClosedPorts,
+    ) -> Self {
         Self { connection, is_client, writes: Arc::default(), refusals }
     }
 

@@ -19,7 +19,7 @@ use quorate_transport_network::{Identity, Limits};
 use crate::connection::{QuicConnection, lost};
 use crate::handshake_limit::LimitedServer;
 use crate::runtime::OwnedRuntime;
-use crate::socket::Refusals;
+use crate::socket::ClosedPorts;
 use crate::{datagrams, socket, windows};
 
 /// The maximum number of buffered bytes for one connection that awaits admission.
@@ -60,7 +60,7 @@ struct QuicEndpoint {
     endpoint: quinn::Endpoint,
     local_addr: SocketAddr,
     is_client: bool,
-    refusals: Refusals,
+    refusals: ClosedPorts,
     limits: Limits,
     dials: Mutex<quinn::ClientConfig>,
 }
@@ -79,7 +79,8 @@ impl QuicEndpoint {
             None => (EndpointConfig::default(), None),
         };
         config.max_udp_payload_size(datagrams::BYTES_MAX).expect("QUIC allows this size");
-        let ((refusals, socket), runtime) = (Refusals::of(socket)?, Arc::new(OwnedRuntime(tasks)));
+        let ((refusals, socket), runtime) =
+            (ClosedPorts::of(socket)?, Arc::new(OwnedRuntime(tasks)));
         let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
         let dials = Mutex::new(dial_config(identity, limits));
         Ok(Self {
@@ -137,7 +138,7 @@ impl Endpoint for QuicEndpoint {
     }
 }
 
-struct QuicIncoming(quinn::Incoming, Refusals);
+struct QuicIncoming(quinn::Incoming, ClosedPorts);
 
 impl Incoming for QuicIncoming {
     fn remote_address(&self) -> SocketAddr {

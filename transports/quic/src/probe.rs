@@ -19,7 +19,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::socket::Refusals;
+use crate::socket::ClosedPorts;
 
 /// The first probe follows a write by this much, plus two round trips. The pauses then double.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -55,7 +55,7 @@ impl Writes {
 pub(crate) async fn refusal(
     connection: &quinn::Connection,
     writes: &Writes,
-    refusals: &Refusals,
+    refusals: &ClosedPorts,
     answers: impl Fn() -> u64,
 ) {
     let first_pause = || PAUSE_MIN + 2 * connection.rtt();

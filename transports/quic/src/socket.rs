@@ -32,10 +32,10 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
 
 /// The ports that have refused the datagrams of a socket. Only Linux reports them.
 #[derive(Clone, Debug)]
-pub(crate) struct Refusals(#[cfg(target_os = "linux")] std::sync::Weak<LinuxSocket>);
+pub(crate) struct ClosedPorts(#[cfg(target_os = "linux")] std::sync::Weak<LinuxSocket>);
 
 #[cfg(target_os = "linux")]
-impl Refusals {
+impl ClosedPorts {
     /// Prepares `socket` for quinn.
     pub(crate) fn of(socket: UdpSocket) -> io::Result<(Self, Arc<dyn AsyncUdpSocket>)> {
         let socket = Arc::new(LinuxSocket::new(socket)?);
@@ -48,7 +48,7 @@ impl Refusals {
 }
 
 #[cfg(not(target_os = "linux"))]
-impl Refusals {
+impl ClosedPorts {
     pub(crate) fn of(socket: UdpSocket) -> io::Result<(Self, Arc<dyn AsyncUdpSocket>)> {
         Ok((Self(), quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)?))
     }

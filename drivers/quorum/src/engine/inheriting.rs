@@ -61,8 +61,8 @@ pub(crate) fn take_for_decided(node: NodeId, log: &mut Recovered) -> Result<(), 
 
 /// Checks that this node has all decisions, which is certain only if it is a quorum by itself.
 ///
-/// `claim` is this node's [claim](super::claims), or the reason why it does not vote.
-pub(super) fn knows_all(view: &View, claim: Result<u64, String>) -> Result<(), String> {
+/// `frontier` is this node's [frontier](super::frontiers), or the reason why it does not vote.
+pub(super) fn knows_all(view: &View, frontier: Result<u64, String>) -> Result<(), String> {
     let node = view.node;
     let (set, next) = (view.validators(), &view.mark.next_validators);
     let all = names(set);
@@ -72,12 +72,12 @@ pub(super) fn knows_all(view: &View, claim: Result<u64, String>) -> Result<(), S
              run the switch on a validator that forms a quorum by itself"
         ));
     }
-    let claim = claim?;
+    let frontier = frontier?;
     let decides_alone = |set: &ValidatorSet| {
         let own = set.get(node.number()).map_or(0, |own| own.power);
         view.fault_model.is_quorum(own, set.total_power())
     };
-    if decides_alone(set) && decides_alone(next) && claim == view.mark.height {
+    if decides_alone(set) && decides_alone(next) && frontier == view.mark.height {
         return Ok(());
     }
     let others: Vec<_> = view.others().iter().map(ToString::to_string).collect();

@@ -2,15 +2,16 @@
 //!
 //! If a batch was decided before a read began, a quorum had already precommitted to it. The node
 //! therefore asks each validator for the last height that it precommitted to. Any quorum of
-//! responses includes an honest member of the deciding quorum, so [the claims](super::claims) bound
-//! the decided height. The read waits until that height is decided locally. Reads write nothing.
+//! responses includes an honest member of the deciding quorum, so [the frontiers](super::frontiers)
+//! bound the decided height. The read waits until that height is decided locally. Reads write
+//! nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_driver_api::{Output, ReadAnswer, ReadId};
 use quorate_replicator::{NodeId, planted};
 
-use super::claims::claimed_by_enough;
+use super::frontiers::covered_by_enough;
 use super::send;
 use super::view::View;
 use crate::message;
@@ -21,7 +22,7 @@ const QUERIES_MAX: usize = 256;
 /// The nonce of a query that only asks which validators vote. No read has it.
 pub(super) const ROLL_CALL: u64 = 0;
 
-/// The reads that wait for claims.
+/// The reads that wait for frontiers.
 #[derive(Debug)]
 pub(super) struct Reads {
     nonce: u64,
@@ -32,8 +33,8 @@ pub(super) struct Reads {
 struct Query {
     nonce: u64,
     id: ReadId,
-    /// The claimed height of each validator that has replied.
-    claims: BTreeMap<NodeId, u64>,
+    /// The frontier of each validator that has replied.
+    frontiers: BTreeMap<NodeId, u64>,
 }
 
 impl Reads {
@@ -42,35 +43,35 @@ impl Reads {
         Self { nonce: seed, queries: VecDeque::new() }
     }
 
-    /// Asks each validator for the last height that it precommitted to. `own_claim` is this node's
-    /// height, or `None` if it does not vote.
+    /// Asks each validator for the last height that it precommitted to. `own_frontier` is this
+    /// node's height, or `None` if it does not vote.
     pub(super) fn start(
         &mut self,
         id: ReadId,
-        own_claim: Option<u64>,
+        own_frontier: Option<u64>,
         view: &View,
         out: &mut Output,
     ) {
         self.nonce = self.nonce.checked_add(1).unwrap_or(ROLL_CALL + 1);
-        let mut claims = BTreeMap::new();
-        claims.extend(own_claim.map(|claim| (view.node, claim)));
+        let mut frontiers = BTreeMap::new();
+        frontiers.extend(own_frontier.map(|frontier| (view.node, frontier)));
         if self.queries.len() >= QUERIES_MAX
             && let Some(oldest) = self.queries.pop_front()
         {
             out.reads.push((oldest.id, ReadAnswer::Retry));
         }
-        self.queries.push_back(Query { nonce: self.nonce, id, claims });
+        self.queries.push_back(Query { nonce: self.nonce, id, frontiers });
         send::urgent(view.others(), message::read(&view.chain, self.nonce), out);
     }
 
     /// Records a validator's first reply to a query.
-    pub(super) fn on_claim(&mut self, from: NodeId, nonce: u64, height: u64) {
+    pub(super) fn on_frontier(&mut self, from: NodeId, nonce: u64, height: u64) {
         if let Some(query) = self.queries.iter_mut().find(|query| query.nonce == nonce) {
-            query.claims.entry(from).or_insert(height);
+            query.frontiers.entry(from).or_insert(height);
         }
     }
 
-    /// Answers each pending read whose claims show that this node is up to date.
+    /// Answers each pending read whose frontiers show that this node is up to date.
     pub(super) fn answer(&mut self, view: &View, out: &mut Output) {
         self.queries.retain(|query| {
             let is_up_to_date = query.is_up_to_date(view);
@@ -84,22 +85,29 @@ impl Reads {
 }
 
 impl Query {
-    /// Returns whether this node has every height that was decided when the claims were made.
+    /// Returns whether this node has every height that was decided when the frontiers were
+    /// reported.
     ///
-    /// If not, this node has more heights to decide, or a claim is inflated and other claims are
-    /// still missing.
+    /// If not, this node has more heights to decide, or a frontier is inflated and other frontiers
+    /// are still missing.
     fn is_up_to_date(&self, view: &View) -> bool {
-        let claims = self.claims.iter().map(|(node, claim)| (*node, *claim));
+        let frontiers = self.frontiers.iter().map(|(node, frontier)| (*node, *frontier));
         let is_quorum = |power| view.validators().is_quorum(power, view.fault_model);
-        claimed_by_enough(view.validators(), claims, is_quorum)
-            .is_some_and(|claimed| claimed <= view.mark.height)
+        covered_by_enough(view.validators(), frontiers, is_quorum)
+            .is_some_and(|bound| bound <= view.mark.height)
     }
 }
 
-/// Replies to a peer's query, unless this node does not vote and therefore has no claim.
-pub(super) fn reply(to: NodeId, nonce: u64, own_claim: Option<u64>, view: &View, out: &mut Output) {
-    if let Some(claim) = own_claim {
-        send::urgent(vec![to], message::claim(&view.chain, nonce, claim), out);
+/// Replies to a peer's query, unless this node does not vote and therefore has no frontier.
+pub(super) fn reply(
+    to: NodeId,
+    nonce: u64,
+    own_frontier: Option<u64>,
+    view: &View,
+    out: &mut Output,
+) {
+    if let Some(frontier) = own_frontier {
+        send::urgent(vec![to], message::frontier(&view.chain, nonce, frontier), out);
     }
 }
 
@@ -114,9 +122,9 @@ mod tests {
     const HERE: u64 = 7;
 
     /// Starts a read on the first of five validators. The five decide the next height, and `next`
-    /// decide the one after it. Returns the read's answer after each claim, and finally after the
-    /// next height is decided.
-    fn answers(next: &[u64], claims: &[(u64, u64)]) -> Vec<Option<u64>> {
+    /// decide the one after it. Returns the read's answer after each frontier, and finally after
+    /// the next height is decided.
+    fn answers(next: &[u64], frontiers: &[(u64, u64)]) -> Vec<Option<u64>> {
         let set = |nodes: &[u64]| genesis(FaultModel::Crash, nodes.iter().copied());
         let (mut view, mut out) = (view(&set(&[1, 2, 3, 4, 5]), 1), Output::default());
         view.mark.height = HERE;
@@ -132,8 +140,8 @@ mod tests {
             })
         };
         let mut answers = Vec::new();
-        for (node, claim) in claims {
-            reads.on_claim(NodeId::new(*node), nonce, *claim);
+        for (node, frontier) in frontiers {
+            reads.on_frontier(NodeId::new(*node), nonce, *frontier);
             answers.push(answer(&mut reads, &view));
         }
         view.mark.height += 1;
@@ -150,7 +158,7 @@ mod tests {
         let late = [(2, HERE + 1), (5, HERE)];
         assert_eq!(answers(&before, &late), [None, None, Some(HERE + 1)]);
         assert_eq!(answers(&after, &late), [None; 3]);
-        // The validators that decided that height claim it.
+        // The validators that decided that height report it.
         let newest = HERE + 2;
         assert_eq!(answers(&after, &[&late[..], &[(3, newest), (6, newest)]].concat()), [None; 5]);
         let next = [&late[..], &[(3, HERE + 1)]].concat();
@@ -159,9 +167,9 @@ mod tests {
 
     /// An idle cluster never reaches the inflated height.
     #[test]
-    fn inflated_claim_does_not_block_read() {
-        let claims = [(4, HERE + 1), (2, HERE), (3, HERE)];
-        assert_eq!(answers(&[1, 2, 3, 4, 5], &claims), [None, None, Some(HERE), None]);
+    fn inflated_frontier_does_not_block_read() {
+        let frontiers = [(4, HERE + 1), (2, HERE), (3, HERE)];
+        assert_eq!(answers(&[1, 2, 3, 4, 5], &frontiers), [None, None, Some(HERE), None]);
     }
 
     /// All responders may lag if other validators decided the last local height.

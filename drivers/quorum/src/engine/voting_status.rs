@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   hello (directory id, validator since) ---> all peers: each stores the first id that it sees
-//!   welcome (id confirmed?, claim, votes?) <---
+//!   welcome (id confirmed?, frontier, votes?) <---
 //! ```
 //!
 //! A data directory is bound to a node for as long as the node is continuously a validator. A node
@@ -165,12 +165,13 @@ impl VotingStatus {
         }
     }
 
-    /// Answers a peer that announces its directory. `claim` is this node's [claim](super::claims).
+    /// Answers a peer that announces its directory. `frontier` is this node's
+    /// [frontier](super::frontiers).
     pub(super) fn on_hello(
         &mut self,
         from: NodeId,
         (incarnation, since): Directory,
-        claim: u64,
+        frontier: u64,
         view: &View,
         gate: &mut Gate,
         out: &mut Output,
@@ -191,7 +192,7 @@ impl VotingStatus {
             gate.write(Record::State(self.record.encode(&view.chain)), out);
         }
         let is_confirmed = is_new || known == Some(incarnation);
-        let answer = Answer { is_confirmed, claim, votes: self.is_eligible(view) };
+        let answer = Answer { is_confirmed, frontier, votes: self.is_eligible(view) };
         let message = message::welcome(&view.chain, (&incarnation, since), answer);
         // The id must be durable before this node confirms it.
         out.sends.push(Outgoing { to: vec![from], after: gate.seq(), urgent: true, message });
@@ -211,8 +212,8 @@ impl VotingStatus {
         if directory != (self.incarnation, self.record.since) {
             return false;
         }
-        // Keep the first answer of a voting peer. Later claims only add heights that were decided
-        // without this node.
+        // Keep the first answer of a voting peer. Later frontiers only add heights that were
+        // decided without this node.
         if !self.is_answered_by(from) {
             self.answers.insert(from, answer);
         }
@@ -322,7 +323,7 @@ impl VotingStatus {
         }
         let [current, next] = tallies.map(|tally| tally.may_have_voted_at());
         let highest = current?.max(next?);
-        // The claims must come from the validators of that height, so catch up to it first.
+        // The frontiers must come from the validators of that height, so catch up to it first.
         if highest > view.mark.height + 2 {
             return None;
         }
@@ -409,13 +410,13 @@ mod tests {
     /// The first of five validators lost its disk. It has power 3, so it forms a quorum with any
     /// one peer.
     #[test]
-    fn wiped_node_waits_for_claims_that_intersect_every_quorum() {
+    fn wiped_node_waits_for_frontiers_that_intersect_every_quorum() {
         let power = |node| if node == 1 { 3 } else { 1 };
         let genesis = genesis_with(FaultModel::Crash, (1..=5).map(|node| (node, power(node))));
         let (view, mut gate, mut out) = (view(&genesis, 1), Gate::default(), Output::default());
         let mut status = VotingStatus::new(INCARNATION, StateRecord::default(), &view);
-        let mut decline = |node, claim| {
-            let answer = Answer { is_confirmed: false, claim, votes: true };
+        let mut decline = |node, frontier| {
+            let answer = Answer { is_confirmed: false, frontier, votes: true };
             let (from, directory) = (NodeId::new(node), (INCARNATION, 0));
             let is_resolved =
                 status.on_welcome(from, directory, answer, &view, &mut gate, &mut out);

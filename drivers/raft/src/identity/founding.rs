@@ -53,7 +53,7 @@ pub(crate) struct NonMember {
 
 /// The action to take after a hello.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum Reaction {
     Nothing,
     /// Store this identity, and keep sending hellos.
     Store(Identity),
@@ -79,12 +79,12 @@ impl NonMember {
     }
 
     /// Returns the step to take at the start. A sole founder joins immediately.
-    pub(super) fn first_step(&self) -> Step {
+    pub(super) fn first_step(&self) -> Reaction {
         if self.stored.is_some() || self.local.founders != [self.local.node] {
-            return Step::Nothing;
+            return Reaction::Nothing;
         }
         let founders = vec![(self.local.node, self.local.incarnation)];
-        Step::Join(Identity { raft_id: 1, is_member: true, founders })
+        Reaction::Join(Identity { raft_id: 1, is_member: true, founders })
     }
 
     pub(super) fn stored_founders(&self) -> &[Founder] {
@@ -95,35 +95,35 @@ impl NonMember {
         self.identity_seq
     }
 
-    /// Records the write that executed a [`Step::Store`].
+    /// Records the write that executed a [`Reaction::Store`].
     pub(super) const fn set_identity_seq(&mut self, seq: Seq) {
         self.identity_seq = seq;
     }
 
-    pub(super) fn receive(&mut self, from: NodeId, hello: &Hello) -> Step {
+    pub(super) fn receive(&mut self, from: NodeId, hello: &Hello) -> Reaction {
         match self.stored.clone() {
             _ if self.waits_to_be_added => self.wait_to_be_added(hello),
             Some(identity) => self.collect_confirmation(from, hello, identity),
             None if hello.stored_founders.is_empty() => self.collect_incarnation(from, hello),
             // The sender drops this unconfirmed list once it has the new configuration.
             None if !hello.is_member && !is_configured(&hello.stored_founders, &self.local) => {
-                Step::Nothing
+                Reaction::Nothing
             }
             None => self.adopt_founder_list(hello),
         }
     }
 
-    fn wait_to_be_added(&mut self, hello: &Hello) -> Step {
+    fn wait_to_be_added(&mut self, hello: &Hello) -> Reaction {
         self.waits_to_be_added = true;
         if hello.is_member {
             self.group_founders = Some(hello.stored_founders.clone());
             self.problem = None;
         }
-        Step::Nothing
+        Reaction::Nothing
     }
 
     /// Handles a hello when neither this node nor the sender has stored a founder list.
-    fn collect_incarnation(&mut self, from: NodeId, hello: &Hello) -> Step {
+    fn collect_incarnation(&mut self, from: NodeId, hello: &Hello) -> Reaction {
         if hello.configured_founders != self.local.founders {
             if hello.configured_founders.contains(&from) {
                 self.problem = Some(format!(
@@ -133,7 +133,7 @@ impl NonMember {
                     format_nodes(self.local.founders.iter().copied())
                 ));
             }
-            return Step::Nothing;
+            return Reaction::Nothing;
         }
         self.reported.insert(from, hello.incarnation);
         self.problem = None;
@@ -143,12 +143,12 @@ impl NonMember {
         };
         match self.local.founders.iter().map(with_incarnation).collect() {
             Some(founders) => self.store_founders(founders, false),
-            None => Step::Nothing,
+            None => Reaction::Nothing,
         }
     }
 
     /// Handles a hello when the sender has stored a founder list, but this node has not.
-    fn adopt_founder_list(&mut self, hello: &Hello) -> Step {
+    fn adopt_founder_list(&mut self, hello: &Hello) -> Reaction {
         let LocalNode { node, incarnation, .. } = self.local;
         let listed = hello.stored_founders.iter().find(|(founder, _)| *founder == node);
         match (hello.receiver_view, listed) {
@@ -170,13 +170,18 @@ impl NonMember {
                      cannot vote. If the disk of {node} was lost, remove {node} from the group and \
                      add it again; otherwise start it with its original directory"
                 ));
-                Step::Nothing
+                Reaction::Nothing
             }
         }
     }
 
     /// Handles a hello when this node has stored a founder list.
-    fn collect_confirmation(&mut self, from: NodeId, hello: &Hello, identity: Identity) -> Step {
+    fn collect_confirmation(
+        &mut self,
+        from: NodeId,
+        hello: &Hello,
+        identity: Identity,
+    ) -> Reaction {
         let listed = identity.founders.iter().find(|(node, _)| *node == from);
         if hello.stored_founders.is_empty() {
             if listed.is_some_and(|(_, incarnation)| *incarnation != hello.incarnation) {
@@ -187,10 +192,10 @@ impl NonMember {
                     format_nodes(self.local.founders.iter().copied())
                 ));
             }
-            return Step::Nothing;
+            return Reaction::Nothing;
         }
         if hello.stored_founders != identity.founders {
-            return Step::Fault(format!(
+            return Reaction::Fault(format!(
                 "{from} and this node disagree on the founders' data directories: they belong to \
                  different groups, or a founder lost its disk while the group was being founded; \
                  to join the group of {from}, start this node with an empty directory and add it"
@@ -205,19 +210,19 @@ impl NonMember {
         if hello.is_member || identity.founders.iter().all(has_confirmed) {
             return self.store(Identity { is_member: true, ..identity });
         }
-        Step::Nothing
+        Reaction::Nothing
     }
 
     /// Stores a founder list. A founder's raft id is its position in the list, counted from 1.
-    fn store_founders(&mut self, founders: Vec<Founder>, is_member: bool) -> Step {
+    fn store_founders(&mut self, founders: Vec<Founder>, is_member: bool) -> Reaction {
         let position = founders.iter().position(|(node, _)| *node == self.local.node);
         let raft_id = position.map_or(0, |position| position as u64 + 1);
         self.store(Identity { raft_id, is_member, founders })
     }
 
-    fn store(&mut self, identity: Identity) -> Step {
+    fn store(&mut self, identity: Identity) -> Reaction {
         self.stored = Some(identity.clone());
-        if identity.is_member { Step::Join(identity) } else { Step::Store(identity) }
+        if identity.is_member { Reaction::Join(identity) } else { Reaction::Store(identity) }
     }
 
     /// Returns whether the envelope is addressed to this data directory.
@@ -281,11 +286,11 @@ mod tests {
     fn founder_joins_only_after_all_others_have_stored_the_list() {
         let mut founder = non_member(1, incarnation(1));
         let identity = |is_member| Identity { raft_id: 1, is_member, founders: founders(3) };
-        assert_eq!(founder.receive(node(2), &hello(2)), Step::Nothing);
-        assert_eq!(founder.receive(node(3), &hello(3)), Step::Store(identity(false)));
-        assert_eq!(founder.receive(node(2), &hello_with_list(2, false)), Step::Nothing);
+        assert_eq!(founder.receive(node(2), &hello(2)), Reaction::Nothing);
+        assert_eq!(founder.receive(node(3), &hello(3)), Reaction::Store(identity(false)));
+        assert_eq!(founder.receive(node(2), &hello_with_list(2, false)), Reaction::Nothing);
         let last = founder.receive(node(3), &hello_with_list(3, false));
-        assert_eq!(last, Step::Join(identity(true)));
+        assert_eq!(last, Reaction::Join(identity(true)));
     }
 
     #[test]
@@ -300,19 +305,22 @@ mod tests {
         };
         let new = |from| Hello { configured_founders: configured.clone(), ..hello(from) };
         let mut founder = restarted();
-        assert_eq!(founder.receive(node(3), &hello_with_list(3, false)), Step::Nothing);
-        assert_eq!(founder.receive(node(4), &new(4)), Step::Nothing);
+        assert_eq!(founder.receive(node(3), &hello_with_list(3, false)), Reaction::Nothing);
+        assert_eq!(founder.receive(node(4), &new(4)), Reaction::Nothing);
         let identity = Identity { raft_id: 1, is_member: false, founders: founders(4)[1..].into() };
-        assert_eq!(founder.receive(node(3), &new(3)), Step::Store(identity));
+        assert_eq!(founder.receive(node(3), &new(3)), Reaction::Store(identity));
 
         let identity = Identity { raft_id: 2, is_member: true, founders: founders(3) };
-        assert_eq!(restarted().receive(node(3), &hello_with_list(3, true)), Step::Join(identity));
+        assert_eq!(
+            restarted().receive(node(3), &hello_with_list(3, true)),
+            Reaction::Join(identity)
+        );
     }
 
     #[test]
     fn founder_with_a_new_directory_does_not_join() {
         let mut wiped = non_member(1, incarnation(9));
-        assert_eq!(wiped.receive(node(2), &hello_with_list(2, true)), Step::Nothing);
+        assert_eq!(wiped.receive(node(2), &hello_with_list(2, true)), Reaction::Nothing);
         assert_eq!(wiped.identity_if_added(1), None);
         assert!(wiped.reason().contains("original directory"), "{}", wiped.reason());
     }

@@ -4,7 +4,7 @@ use quorate_driver_api::{Checkpointed, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::{Record, Recovered};
 
-use super::founding::{NonMember, Step};
+use super::founding::{NonMember, Reaction};
 use super::hellos::HelloSender;
 use super::local_node::LocalNode;
 use crate::config::RaftConfig;
@@ -164,21 +164,21 @@ impl Participation {
 
     fn execute(
         &mut self,
-        step: Step,
+        step: Reaction,
         hellos: &HelloSender,
         out: &mut Output,
     ) -> Result<(), String> {
         match step {
-            Step::Nothing => {}
-            Step::Store(identity) => {
+            Reaction::Nothing => {}
+            Reaction::Store(identity) => {
                 let seq = out.write(true, Record::State(StateRecord::new(identity).encode()));
                 if let State::NonMember(non_member) = &mut self.state {
                     non_member.set_identity_seq(seq);
                     hellos.query_founders(non_member, out);
                 }
             }
-            Step::Join(identity) => self.join(identity, hellos, out)?.campaign_if_sole_voter(),
-            Step::Fault(reason) => return Err(reason),
+            Reaction::Join(identity) => self.join(identity, hellos, out)?.campaign_if_sole_voter(),
+            Reaction::Fault(reason) => return Err(reason),
         }
         Ok(())
     }

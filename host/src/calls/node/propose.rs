@@ -10,7 +10,7 @@ use tracing::{field, trace_span};
 
 use super::HostNode;
 use crate::threads::command::{Command, ForGroup, SpreadPart};
-use crate::threads::inbox::Refused;
+use crate::threads::inbox::NotQueued;
 use crate::threads::waiters::{ProposeManyAnswer, Timed};
 
 /// The pause after which a proposal checks whether the move of its namespace has ended. It doubles
@@ -162,14 +162,14 @@ impl HostNode {
         Ok(true)
     }
 
-    fn propose_refused(&self, refused: Refused) -> ProposeError {
+    fn propose_refused(&self, refused: NotQueued) -> ProposeError {
         self.shared.status_cache().metrics.proposals_failed += 1;
         match refused {
-            Refused::Full => ProposeError::Overloaded {
+            NotQueued::Full => ProposeError::Overloaded {
                 resource: Resource::Frames,
                 limit: self.requests_max as u64,
             },
-            Refused::Closed => ProposeError::Closed { submitted: false },
+            NotQueued::Closed => ProposeError::Closed { submitted: false },
         }
     }
 

@@ -15,7 +15,7 @@ use super::HostNode;
 use crate::calls::subscriber;
 use crate::calls::subscription_control::Control;
 use crate::threads::command::ForGroup;
-use crate::threads::inbox::Refused;
+use crate::threads::inbox::NotQueued;
 use crate::threads::waiters::{Recipient, Subscriber, Timed};
 
 /// How long a node that lags may take to reach a cursor. This covers an election, and is less than
@@ -135,11 +135,11 @@ impl HostNode {
             group.number() as usize,
             |begun| ForGroup::Subscribe(scope, from, Subscriber { begun, recipient }),
             |refused| match refused {
-                Refused::Full => SubscribeError::Overloaded {
+                NotQueued::Full => SubscribeError::Overloaded {
                     resource: Resource::Subscriptions,
                     limit: self.requests_max as u64,
                 },
-                Refused::Closed => SubscribeError::Closed,
+                NotQueued::Closed => SubscribeError::Closed,
             },
             SubscribeError::Closed,
         )

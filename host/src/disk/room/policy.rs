@@ -17,7 +17,7 @@
 //! 5. Ordinary writes. They wait if the next checkpoints make room, and are refused otherwise.
 //! 6. Essential writes, when the log is down to its last spare.
 
-use quorate_engine::{SpaceClaim, Urgency};
+use quorate_engine::{SpaceDemand, Urgency};
 use quorate_replicator::{LogHolder, SpaceMetrics};
 use quorate_storage::{CheckpointSpace, Index, LogLimit, LogUsage, SegmentShare};
 
@@ -48,16 +48,23 @@ pub(crate) struct Volume {
     pub(crate) snapshot_lacks: u64,
 }
 
+impl Volume {
+    /// Returns the size of a log with this many segments, and its spares.
+    const fn log_bytes(&self, segments: u64) -> u64 {
+        (segments + self.spares) * self.segment_bytes
+    }
+}
+
 /// The disk space that one group needs.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Claim {
-    pub(crate) core: SpaceClaim,
+pub(crate) struct Demand {
+    pub(crate) core: SpaceDemand,
     pub(crate) file: CheckpointSpace,
     /// Whether the log is the only intact copy of the state.
     pub(crate) needs_log: bool,
 }
 
-impl Claim {
+impl Demand {
     fn peak(&self) -> u64 {
         self.file.peak_bytes(self.core.growth_bytes)
     }
@@ -100,10 +107,10 @@ pub(crate) struct GroupActions {
 /// only if space is not ample.
 pub(crate) fn decide(
     volume: &Volume,
-    claims: &[Claim],
+    demands: &[Demand],
     shares: impl Fn(usize) -> Vec<SegmentShare>,
 ) -> Actions {
-    let (budget, Volume { spares, log, .. }) = (Budget::of(volume, claims), *volume);
+    let (budget, Volume { spares, log, .. }) = (Budget::of(volume, demands), *volume);
     let release = budget.segments_to_release();
     let mut actions = Actions {
         limit: budget.limit(release),
@@ -122,8 +129,8 @@ pub(crate) fn decide(
         return actions;
     }
 
-    let group = |(number, claim): (usize, &Claim)| GroupLog::new(*claim, shares(number), volume);
-    let groups = Vec::from_iter(claims.iter().enumerate().map(group));
+    let group = |(number, demand): (usize, &Demand)| GroupLog::new(*demand, shares(number), volume);
+    let groups = Vec::from_iter(demands.iter().enumerate().map(group));
     // The segments that no trim can free now.
     let held = 1 + groups.iter().map(|it| it.age_above(it.yields_through)).max().unwrap_or(0);
     actions.space.missing_bytes = budget.missing(held);
@@ -142,7 +149,7 @@ pub(crate) fn decide(
     let limit = &mut actions.limit;
     // A few retained records of a quiet group must not keep the segments of the busy ones.
     limit.is_short |= groups.iter().any(|it| {
-        it.age_above(it.yields_through) == oldest && it.age_above(it.claim.core.covered) < oldest
+        it.age_above(it.yields_through) == oldest && it.age_above(it.demand.core.covered) < oldest
     });
     // A trim leaves the last height of a validator, which the log must copy forward before it can
     // free a segment. The reserve lends the room for that.
@@ -153,17 +160,17 @@ pub(crate) fn decide(
     let for_group = |group: &GroupLog| {
         let released = group.shares.iter().filter(|it| it.age + release > oldest);
         let through = released.map(|it| it.last).max().unwrap_or(0);
-        let SpaceClaim { covered, growth_bytes, has_shrunk, .. } = group.claim.core;
+        let SpaceDemand { covered, growth_bytes, has_shrunk, .. } = group.demand.core;
         let growth = if growth_bytes > 0 { budget.growth } else { 0 };
         let urgency = match budget.urgency(group.age_above(covered), growth, held) {
             _ if through > covered => Urgency::Now,
             // Only a checkpoint shows how much the deletes have freed.
             _ if is_refusing && has_shrunk => Urgency::Now,
             // Under a pin, each further checkpoint enlarges the file.
-            Urgency::Soon if group.claim.file.is_pinned => Urgency::Usual,
+            Urgency::Soon if group.demand.file.is_pinned => Urgency::Usual,
             urgency => urgency,
         };
-        let Claim { core, file, .. } = group.claim;
+        let Demand { core, file, .. } = group.demand;
         let supersedes = file.is_disk_full && core.is_checkpoint_outdated;
         let revokes_pins = file.is_pinned && is_refusing && !actions.checkpoints_suffice;
         let trim_through = through.min(group.yields_through);
@@ -176,14 +183,14 @@ pub(crate) fn decide(
 /// Returns the free space that a copy must leave, so that the node can still take writes. A copy
 /// may hold the only good data, so it gets more than [`SpaceMetrics::wanted_bytes`] would leave it.
 pub(crate) fn needed_free_bytes(volume: &Volume, actions: &Actions) -> u64 {
-    let files = volume.log.segments + volume.spares + SLACK_SEGMENTS + 1;
-    let for_log = (files * volume.segment_bytes).saturating_sub(volume.log.bytes);
+    let log_bytes = volume.log_bytes(volume.log.segments + SLACK_SEGMENTS + 1);
+    let for_log = log_bytes.saturating_sub(volume.log.bytes);
     actions.space.reserved_bytes.saturating_add(for_log)
 }
 
-/// The claim of a group, and where its records are.
+/// The demand of a group, and where its records are.
 struct GroupLog {
-    claim: Claim,
+    demand: Demand,
     shares: Vec<SegmentShare>,
     /// The index through which the log may be trimmed once a checkpoint covers it, and now.
     unneeded_through: Index,
@@ -191,21 +198,21 @@ struct GroupLog {
 }
 
 impl GroupLog {
-    fn new(mut claim: Claim, shares: Vec<SegmentShare>, volume: &Volume) -> Self {
+    fn new(mut demand: Demand, shares: Vec<SegmentShare>, volume: &Volume) -> Self {
         // A little log without frames counts as covered. The log copies it forward, which takes
         // less space than the checkpoint file of an unused group.
-        let core = &mut claim.core;
+        let core = &mut demand.core;
         let uncovered = shares.iter().filter(|it| it.last > core.covered).map(|it| it.bytes);
         if core.is_unchanged && uncovered.sum::<u64>() <= volume.segment_bytes / NEGLIGIBLE_PARTS {
             core.covered = core.applied;
         }
-        let unneeded_through = match (claim.needs_log, volume.may_trim_retained) {
+        let unneeded_through = match (demand.needs_log, volume.may_trim_retained) {
             (true, _) => 0,
             (false, true) => Index::MAX,
             (false, false) => core.retained_from.saturating_sub(1),
         };
         let yields_through = unneeded_through.min(core.covered);
-        Self { claim, shares, unneeded_through, yields_through }
+        Self { demand, shares, unneeded_through, yields_through }
     }
 
     /// Returns the age of the oldest segment with a record above `index`, or 0 without one.
@@ -215,9 +222,9 @@ impl GroupLog {
 
     /// Returns why the log still has the group's oldest records, or `None` if nothing needs them.
     fn holder(&self, volume: &Volume) -> Option<LogHolder> {
-        let (index, core) = (self.shares.first()?.last, self.claim.core);
+        let (index, core) = (self.shares.first()?.last, self.demand.core);
         Some(match index {
-            _ if self.claim.needs_log => LogHolder::DamagedCheckpoint,
+            _ if self.demand.needs_log => LogHolder::DamagedCheckpoint,
             _ if index > core.covered => LogHolder::NextCheckpoint,
             _ if index >= core.retained_from => LogHolder::Retention,
             _ if volume.is_backup_running => LogHolder::Backup,
@@ -248,9 +255,9 @@ struct Budget<'a> {
 }
 
 impl<'a> Budget<'a> {
-    fn of(volume: &'a Volume, claims: &[Claim]) -> Self {
-        let sum = |part: fn(&Claim) -> u64| claims.iter().map(part).fold(0, u64::saturating_add);
-        let (capacity, peaks) = (volume.capacity.unwrap_or(u64::MAX), sum(Claim::peak));
+    fn of(volume: &'a Volume, demands: &[Demand]) -> Self {
+        let sum = |part: fn(&Demand) -> u64| demands.iter().map(part).fold(0, u64::saturating_add);
+        let (capacity, peaks) = (volume.capacity.unwrap_or(u64::MAX), sum(Demand::peak));
         let log_room = capacity.saturating_sub(peaks);
         let usual = volume.log.bytes + USUAL_SEGMENTS * volume.segment_bytes;
         let is_roomy =
@@ -258,15 +265,15 @@ impl<'a> Budget<'a> {
         Self {
             volume,
             capacity,
-            files: sum(|claim| claim.file.file_bytes),
+            files: sum(|demand| demand.file.file_bytes),
             peaks,
-            growth: peaks - sum(|claim| claim.file.peak_bytes(0)),
-            waste: sum(|claim| claim.file.file_bytes.saturating_sub(3 * claim.file.tree_bytes)),
-            pinned: sum(Claim::pinned_gain),
+            growth: peaks - sum(|demand| demand.file.peak_bytes(0)),
+            waste: sum(|demand| demand.file.file_bytes.saturating_sub(3 * demand.file.tree_bytes)),
+            pinned: sum(Demand::pinned_gain),
             log_room,
             is_roomy,
             // With much free space, the cause is a limit on the size of a file, and no trim helps.
-            is_stuck: !is_roomy && claims.iter().any(|claim| claim.file.is_disk_full),
+            is_stuck: !is_roomy && demands.iter().any(|demand| demand.file.is_disk_full),
         }
     }
 
@@ -296,32 +303,27 @@ impl<'a> Budget<'a> {
     fn metrics(&self) -> SpaceMetrics {
         let (mut space, log) = (SpaceMetrics::default(), self.volume.log);
         (space.checkpoint_bytes, space.reserved_bytes) = (self.files, self.reserve());
-        let for_log = self.log_bytes(USUAL_SEGMENTS).saturating_sub(log.bytes);
+        let for_log = self.volume.log_bytes(USUAL_SEGMENTS).saturating_sub(log.bytes);
         space.wanted_bytes = self.reserve().saturating_add(for_log);
         space.missing_bytes = self.missing(log.segments);
         space
     }
 
-    /// Returns the size of a log with this many segments, and its spares.
-    const fn log_bytes(&self, segments: u64) -> u64 {
-        (segments + self.volume.spares) * self.volume.segment_bytes
-    }
-
     const fn slack(&self, segments: u64) -> u64 {
-        self.log_room.saturating_sub(self.log_bytes(segments))
+        self.log_room.saturating_sub(self.volume.log_bytes(segments))
     }
 
     /// Returns the room that a growing state must leave the log. Files do not shrink with their
     /// state, so a log without this margin would stay cramped after any deletes.
     fn least_log_bytes(&self) -> u64 {
         let margin = (self.peaks / 4).min((SLACK_SEGMENTS + 1) * self.volume.segment_bytes);
-        self.log_bytes(1) + if self.reserve() > 0 { margin } else { 0 }
+        self.volume.log_bytes(1) + if self.reserve() > 0 { margin } else { 0 }
     }
 
     /// Returns how much the volume is too small if the log cannot get below `segments`.
     fn missing(&self, segments: u64) -> u64 {
         let needed =
-            self.peaks.saturating_add(self.log_bytes(segments).max(self.least_log_bytes()));
+            self.peaks.saturating_add(self.volume.log_bytes(segments).max(self.least_log_bytes()));
         let least = if self.is_stuck { self.volume.segment_bytes } else { 0 };
         needed.saturating_sub(self.capacity).max(least)
     }

@@ -75,7 +75,7 @@ pub(super) struct Phase {
     pub(super) is_live: bool,
     /// The writer's queue; `None` once all data has arrived or the transfer has ended.
     pub(super) queue: Option<mpsc::UnboundedSender<Job>>,
-    /// The note from the sender's engine in the latest attempt.
+    /// The head from the sender's engine in the latest attempt.
     pub(super) head: Bytes,
     /// The outcome, once the transfer has ended.
     pub(super) end: Option<Result<(), Arc<TransferError>>>,

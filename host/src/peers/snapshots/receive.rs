@@ -50,7 +50,7 @@ pub(super) fn offer(
             }
             Incoming::Staged(waiting) if waiting.index() > newest => {
                 if (waiting.from, waiting.id) == (from, id.0) {
-                    // Report again: the engine may have ignored the note of an earlier attempt.
+                    // Report again: the engine may have ignored the head of an earlier attempt.
                     let (shared, side) = (Arc::clone(shared), Arc::clone(&side));
                     let again = RepeatedReport { shared, side, id: id.0, head };
                     return Ok(Box::new(Done { bytes, again: Some(again) }));

@@ -32,7 +32,7 @@ pub enum SnapshotReport {
         mark: Bytes,
         /// The seal of the snapshot.
         seal: Seal,
-        /// The note from the sender's engine.
+        /// The head from the sender's engine.
         head: Bytes,
     },
     /// The disk has failed under the checkpoint to be sent. The group must stop.

@@ -122,7 +122,7 @@ pub(super) struct Done {
     pub(super) again: Option<RepeatedReport>,
 }
 
-/// A staged snapshot that must be reported again with a new note.
+/// A staged snapshot that must be reported again with a new head.
 pub(super) struct RepeatedReport {
     pub(super) shared: Arc<Shared>,
     pub(super) side: Arc<GroupSide>,

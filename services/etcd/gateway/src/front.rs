@@ -197,6 +197,8 @@ impl Front {
         if let Some(authorizer) = &tenant.authorizer {
             authorizer.precheck_any(WITHIN).await.map_err(|_| DENIED)?;
         }
+        // The call is charged to the memory of its account. If that is used up, the call waits for
+        // room for a small message, which is then `covered` while it arrives.
         let (mut request, mut covered) = (Share::default(), 0);
         if !account.requests.try_cover(&mut request, CALL_BYTES) {
             let _seats = account.streams.try_take(WAITING_CALL_SEATS).ok_or(TOO_MANY_REQUESTS)?;
@@ -205,6 +207,8 @@ impl Front {
             request = room.await.ok_or(TOO_MANY_REQUESTS)?;
         }
         if !route.takes_many() {
+            // A larger message is charged as it arrives, so that a slow sender holds only what it
+            // has sent.
             let (account, mut share) = (Arc::clone(account), Share::default());
             let transfer = account.of_requests.begin(holder);
             let has_room = move |bytes| {

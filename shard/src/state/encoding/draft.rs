@@ -7,7 +7,7 @@ use super::trials;
 use super::unstable::Unstable;
 use super::writer::{Error, Writer, Written};
 use crate::limits::REQUEST_DEPTH_MAX;
-use crate::state::guard::{catching, on_deep_stack};
+use crate::state::panics::{catching, on_deep_stack};
 
 /// Decodes bytes, and writes the result again.
 pub(crate) type Echo<'a> = &'a (dyn Fn(&[u8], &mut Writer) -> Written + Sync);

@@ -96,13 +96,23 @@ impl Writer {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let mut bytes = Vec::with_capacity(64);
         bytes.push(MARK);
-        let (maps, fields, findings, guesses, has_lock) = Default::default();
-        Self { bytes, maps, fields, findings, guesses, has_lock, bytes_max, depth: 0, owner: "" }
+        Self {
+            bytes,
+            bytes_max,
+            depth: 0,
+            owner: "",
+            maps: None,
+            fields: None,
+            findings: Findings::default(),
+            guesses: None,
+            has_lock: None,
+        }
     }
 
     /// Appends a value.
     #[inline]
     pub(crate) fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+        // `findings.depth` is the greatest depth so far, so only a new record can exceed the limit.
         if self.depth == self.findings.depth {
             if self.depth == VALUE_DEPTH_MAX {
                 return Err(Error::TooDeep);

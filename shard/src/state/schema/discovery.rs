@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::node::{Id, Node};
 use super::probe::{End, Name, Probe, Request};
 use crate::limits::REQUEST_DEPTH_MAX;
-use crate::state::guard::catching;
+use crate::state::panics::catching;
 
 /// Maximum number of probes for one type, so that its schema fits into a frame. Any further parts
 /// stay hidden.

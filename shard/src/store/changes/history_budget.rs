@@ -43,8 +43,8 @@ impl HistoryBudget {
         self.group_bytes_max
     }
 
-    /// Returns how many of `bytes` the group may keep. Replaces its previous claim.
-    pub(crate) fn claim(&mut self, bytes: u64) -> u64 {
+    /// Returns how many of `bytes` the group may keep. Replaces its previous request.
+    pub(crate) fn request(&mut self, bytes: u64) -> u64 {
         let half = self.group_bytes_max.saturating_mul(2);
         let wanted = bytes.min(self.group_bytes_max);
         let own = wanted.min(half / self.node.groups.load(Ordering::Relaxed).max(1));
@@ -62,7 +62,7 @@ impl HistoryBudget {
 
 impl Drop for HistoryBudget {
     fn drop(&mut self) {
-        self.claim(0);
+        self.request(0);
     }
 }
 
@@ -76,11 +76,11 @@ mod tests {
         for _ in 1..10 {
             groups.push(groups[0].sibling());
         }
-        let kept: Vec<_> = groups.iter_mut().map(|group| group.claim(500)).collect();
+        let kept: Vec<_> = groups.iter_mut().map(|group| group.request(500)).collect();
         assert_eq!(kept, [100, 100, 60, 20, 20, 20, 20, 20, 20, 20]);
 
         groups[0] = groups[0].successor();
-        assert_eq!(groups[1].claim(50), 50);
-        assert_eq!([groups[9].claim(500), groups[8].claim(500)], [100, 70]);
+        assert_eq!(groups[1].request(50), 50);
+        assert_eq!([groups[9].request(500), groups[8].request(500)], [100, 70]);
     }
 }

@@ -73,7 +73,7 @@ impl Retention {
 
     /// Drops the oldest versions that exceed the limit. The caller must not hold a shard lock.
     pub(crate) fn trim(&mut self) {
-        let bytes_max = self.budget.claim(self.bytes);
+        let bytes_max = self.budget.request(self.bytes);
         while self.bytes > bytes_max {
             let (shard, run_bytes) = self.runs.front_mut().expect("each version is in a run");
             let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);

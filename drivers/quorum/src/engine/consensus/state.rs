@@ -99,7 +99,7 @@ impl Consensus {
     }
 
     /// Returns the last height that this node has precommitted to or knows to be decided.
-    pub(crate) fn claim(&self, view: &View) -> u64 {
+    pub(crate) fn frontier(&self, view: &View) -> u64 {
         view.mark.height + u64::from(self.core.as_ref().is_some_and(Tendermint::has_precommitted))
     }
 

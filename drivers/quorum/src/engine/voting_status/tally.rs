@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_certificate::{FaultModel, ValidatorSet};
 use quorate_replicator::NodeId;
 
-use crate::engine::claims::claimed_by_enough;
+use crate::engine::frontiers::covered_by_enough;
 use crate::engine::view::View;
 use crate::message::Answer;
 
@@ -38,14 +38,15 @@ impl<'a> Tally<'a> {
         if self.is_enough(may_confirm) {
             return None;
         }
-        // A peer that also lost its disk has forgotten its claims, so wait for other peers. If more
-        // disks are lost than tolerated, that wait might never end, so such peers count too.
+        // A peer that also lost its disk has forgotten its frontiers, so wait for other peers. If
+        // more disks are lost than tolerated, that wait might never end, so such peers count too.
         let are_tolerated = self.tolerates_lost_disks();
-        // The claims of enough peers bound the height that a quorum may have decided.
-        let claims = self.answers.iter().filter(|(_, it)| it.votes || !are_tolerated);
-        let claims = claims.map(|(node, it)| (*node, it.claim));
+        // The frontiers of enough peers bound the height that a quorum may have decided.
+        let frontiers = self.answers.iter().filter(|(_, it)| it.votes || !are_tolerated);
+        let frontiers = frontiers.map(|(node, it)| (*node, it.frontier));
         let is_enough = |power| self.intersects_every_quorum(power);
-        claimed_by_enough(self.validators, claims, is_enough).map(|claim| claim.saturating_add(1))
+        covered_by_enough(self.validators, frontiers, is_enough)
+            .map(|frontier| frontier.saturating_add(1))
     }
 
     /// Returns whether the fault model tolerates the lost disks, including this node's. A peer that

@@ -11,19 +11,19 @@ const SEGMENT: u64 = 16 * MIB;
 #[derive(Clone, Copy, Debug)]
 struct Node {
     volume: Volume,
-    claim: Claim,
+    demand: Demand,
 }
 
 impl Node {
     /// `room` is how many files of the log fit beside the checkpoint. Two of them are spares.
     fn new(room: u64, segments: u64, covered: Index) -> Self {
-        let (mut claim, mut log) = (Claim::default(), LogUsage::default());
-        (claim.file.file_bytes, claim.file.tree_bytes) = (100 * MIB, 100 * MIB);
-        (claim.core.covered, claim.core.retained_from) = (covered, covered + 1);
-        (claim.core.peers_below, claim.core.applied) = (covered + 1, 10 * segments);
+        let (mut demand, mut log) = (Demand::default(), LogUsage::default());
+        (demand.file.file_bytes, demand.file.tree_bytes) = (100 * MIB, 100 * MIB);
+        (demand.core.covered, demand.core.retained_from) = (covered, covered + 1);
+        (demand.core.peers_below, demand.core.applied) = (covered + 1, 10 * segments);
         (log.segments, log.spares, log.bytes) = (segments, 2, (segments + 2) * SEGMENT);
         let volume = Volume {
-            capacity: Some(claim.peak() + room * SEGMENT),
+            capacity: Some(demand.peak() + room * SEGMENT),
             segment_bytes: SEGMENT,
             spares: 2,
             log,
@@ -31,11 +31,11 @@ impl Node {
             is_backup_running: false,
             snapshot_lacks: 0,
         };
-        Self { volume, claim }
+        Self { volume, demand }
     }
 
-    fn with(mut self, change: impl FnOnce(&mut Volume, &mut Claim)) -> Self {
-        change(&mut self.volume, &mut self.claim);
+    fn with(mut self, change: impl FnOnce(&mut Volume, &mut Demand)) -> Self {
+        change(&mut self.volume, &mut self.demand);
         self
     }
 
@@ -45,7 +45,7 @@ impl Node {
     }
 
     fn decide(&self) -> Actions {
-        decide(&self.volume, &[self.claim], |_| self.shares())
+        decide(&self.volume, &[self.demand], |_| self.shares())
     }
 }
 
@@ -56,15 +56,15 @@ fn share(age: u64, last: Index) -> SegmentShare {
 }
 
 #[test]
-fn claims_yield_in_their_order() {
+fn demands_yield_in_their_order() {
     // The log is two segments too long, and a checkpoint covers all but the active one.
     let tight = Node::new(12, 10, 90);
-    let retains = |index| move |_: &mut Volume, it: &mut Claim| it.core.retained_from = index;
-    let keeps_retained = |it: &mut Volume, _: &mut Claim| it.may_trim_retained = false;
-    let unknown = |it: &mut Volume, _: &mut Claim| it.capacity = None;
-    let pinned = |_: &mut Volume, it: &mut Claim| it.file.is_pinned = true;
-    let stuck = |_: &mut Volume, it: &mut Claim| it.file.is_disk_full = true;
-    let offered = |mib| move |it: &mut Volume, _: &mut Claim| it.snapshot_lacks = mib * MIB;
+    let retains = |index| move |_: &mut Volume, it: &mut Demand| it.core.retained_from = index;
+    let keeps_retained = |it: &mut Volume, _: &mut Demand| it.may_trim_retained = false;
+    let unknown = |it: &mut Volume, _: &mut Demand| it.capacity = None;
+    let pinned = |_: &mut Volume, it: &mut Demand| it.file.is_pinned = true;
+    let stuck = |_: &mut Volume, it: &mut Demand| it.file.is_disk_full = true;
+    let offered = |mib| move |it: &mut Volume, _: &mut Demand| it.snapshot_lacks = mib * MIB;
     #[rustfmt::skip]
     let table = [
         // The node, then: checkpoint, trim, missing MiB, holder.
@@ -134,21 +134,21 @@ fn pins_yield_before_writes_are_refused() {
 
 #[test]
 fn only_the_groups_in_the_oldest_segment_give_up_log() {
-    let Node { mut volume, claim } = Node::new(13, 10, 90);
-    volume.capacity = volume.capacity.map(|bytes| bytes + claim.peak());
+    let Node { mut volume, demand } = Node::new(13, 10, 90);
+    volume.capacity = volume.capacity.map(|bytes| bytes + demand.peak());
     let shares = [vec![share(9, 5), share(1, 90)], vec![share(8, 90)]];
-    let actions = decide(&volume, &[claim; 2], |group| shares[group].clone());
+    let actions = decide(&volume, &[demand; 2], |group| shares[group].clone());
     assert_eq!(Vec::from_iter(actions.groups.iter().map(|it| it.trim_through)), [5, 0]);
-    assert_eq!(actions.space.reserved_bytes, 2 * (claim.peak() - claim.file.file_bytes));
+    assert_eq!(actions.space.reserved_bytes, 2 * (demand.peak() - demand.file.file_bytes));
 }
 
 #[test]
 fn group_without_frames_gets_a_checkpoint_only_for_much_log() {
-    let Node { volume, claim } = Node::new(12, 10, 0).with(|_, it| it.core.is_unchanged = true);
+    let Node { volume, demand } = Node::new(12, 10, 0).with(|_, it| it.core.is_unchanged = true);
     let urgency = |bytes| {
         let mut first = share(9, 1);
         first.bytes = bytes;
-        decide(&volume, &[claim], |_| vec![first]).groups[0].urgency
+        decide(&volume, &[demand], |_| vec![first]).groups[0].urgency
     };
     assert_eq!([100, MIB].map(urgency), [Usual, Now]);
 }
@@ -198,15 +198,15 @@ fn no_input_makes_the_log_take_the_reserve_or_lose_what_it_must_keep() {
                     (rng.u64(1..200), rng.u64(..3) * MIB);
                 volume.snapshot_lacks = rng.u64(..3) * 30 * MIB;
             });
-        let (Node { volume, claim }, actions) = (node, node.decide());
+        let (Node { volume, demand }, actions) = (node, node.decide());
         let group = actions.groups.first().copied().unwrap_or_default();
-        let is_safe = group.trim_through <= claim.core.covered
-            && (volume.may_trim_retained || group.trim_through < claim.core.retained_from)
-            && (!claim.needs_log || group.trim_through == 0);
+        let is_safe = group.trim_through <= demand.core.covered
+            && (volume.may_trim_retained || group.trim_through < demand.core.retained_from)
+            && (!demand.needs_log || group.trim_through == 0);
         assert!(is_safe, "seed {seed}: {actions:?}");
 
         let log_bytes = actions.limit.files_max * SEGMENT;
-        let fits = Some(claim.peak() + log_bytes) <= volume.capacity;
+        let fits = Some(demand.peak() + log_bytes) <= volume.capacity;
         assert!(fits || actions.space.missing_bytes > 0, "seed {seed}: {actions:?}");
 
         // The advice of the problem `disk_space_low` must work.

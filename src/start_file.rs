@@ -46,7 +46,7 @@ fn inventory(directory: &Path) -> io::Result<Inventory> {
 
 /// The writer of a file. A node in memory writes nothing.
 #[derive(Debug)]
-pub(crate) struct NoteFile {
+pub(crate) struct StartFile {
     directory: Option<PathBuf>,
     /// Kept, so that later damage to the MANIFEST does not affect the writes.
     inventory: Option<Inventory>,
@@ -55,7 +55,7 @@ pub(crate) struct NoteFile {
     text: Option<String>,
 }
 
-impl NoteFile {
+impl StartFile {
     /// The node must have the directory open.
     pub(crate) fn new(config: &Config, name: &'static str) -> Self {
         let (directory, text) = (directory(config), read(config, name).ok());
@@ -88,16 +88,16 @@ impl NoteFile {
 /// new id, which invalidates the file.
 #[cfg(feature = "quic")]
 #[derive(Debug)]
-pub(crate) struct DataNote {
-    file: NoteFile,
+pub(crate) struct BoundFile {
+    file: StartFile,
     /// The id of the data, with which the text begins.
     store: u128,
 }
 
 #[cfg(feature = "quic")]
-impl DataNote {
+impl BoundFile {
     pub(crate) fn new(config: &Config, name: &'static str) -> Self {
-        Self { file: NoteFile::new(config, name), store: Self::store(config) }
+        Self { file: StartFile::new(config, name), store: Self::store(config) }
     }
 
     fn store(config: &Config) -> u128 {
