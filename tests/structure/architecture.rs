@@ -281,7 +281,7 @@ fn manual_describes_every_part_of_ci() {
     let lines = CI_SCRIPTS.iter().flat_map(|script| script.lines());
     let mut parts: Vec<_> =
         lines.filter_map(|line| Some(line.strip_prefix("part_")?.split_once("()")?.0)).collect();
-    let (_, page) = include_str!("../../docs/testing.md").split_once("\n### CI\n").unwrap();
+    let (_, page) = include_str!("../README.md").split_once("\n### CI\n").unwrap();
     let rows = page.lines().take_while(|line| !line.starts_with("## "));
     let mut rows: Vec<_> =
         rows.filter_map(|row| Some(row.strip_prefix("| `")?.split_once('`')?.0)).collect();
