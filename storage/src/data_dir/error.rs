@@ -39,7 +39,8 @@ pub enum DataDirError {
         "the data directory has a MANIFEST but no log: this node's votes and acknowledged writes \
          are missing; check that its disk is mounted; in a cluster, let this node join with an \
          empty directory; otherwise restore a backup, or go on from the last checkpoint with \
-         `quorate recover`"
+         `quorate recover`; for replicated \
+         types, that needs your own binary"
     )]
     NoLog,
     /// The manifest is corrupt.
@@ -61,7 +62,8 @@ pub enum DataDirError {
     #[error(
         "the log ends with block {last}, but block {durable} was durable, so acknowledged writes \
          may be lost; in a cluster, let this node join with an empty directory; otherwise restore \
-         a backup, or go on without them with `quorate recover`"
+         a backup, or go on without them with `quorate recover`; for \
+         replicated types, that needs your own binary"
     )]
     ShortLog {
         /// The last intact block.

@@ -24,7 +24,8 @@ pub enum LogError {
     #[error(
         "the log is damaged at byte {offset} of segment {segment}{}: {what}; in a cluster, let \
          this node join with an empty directory; otherwise restore a backup, or go on with the \
-         intact part with `quorate recover`",
+         intact part with `quorate recover`; for \
+         replicated types, that needs your own binary",
         .group.map(|group| format!(" (group {})", group.number())).unwrap_or_default()
     )]
     Corrupt {
