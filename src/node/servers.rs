@@ -96,8 +96,8 @@ impl<S: ?Sized> Node<S> {
         self.network_status()
     }
 
-    /// Returns the client for the access policy and the types of a custom machine, if it has a
-    /// database or wraps the built-in store.
+    /// Returns a client of the built-in store that holds the access rules and type versions of a
+    /// custom machine. Only a database, and a machine that wraps the built-in store, have one.
     #[doc(hidden)]
     pub fn guards(&self) -> Option<&Kv> {
         self.guards.as_ref()

@@ -280,7 +280,7 @@ impl Compaction {
             Urgency::Soon => {
                 self.hurried_step = self.hurried_step.min(power_of_two(self.weight_since));
             }
-            // A checkpoint that the application has rejected would be rejected again.
+            // The last checkpoint had a value that cannot be stored, and so would the next.
             Urgency::Now if self.is_wanted_in_vain => {}
             Urgency::Now => {
                 self.request(applied);
@@ -290,8 +290,8 @@ impl Compaction {
         false
     }
 
-    /// Makes a checkpoint due if frames were applied since the last one, and it is cheap. Returns
-    /// whether it did.
+    /// Makes a checkpoint due if frames were applied since the last one, it is cheap, and the
+    /// configuration does not want checkpoints to be [rare](RARE_INTERVAL). Returns whether it did.
     pub(crate) fn request_if_cheap(&mut self, applied: Index) -> bool {
         let is_wanted = self.frames_since && self.policy.interval < RARE_INTERVAL;
         let is_cheap = is_wanted && self.running.is_none() && self.cost() <= CHEAP_BYTES;

@@ -254,7 +254,7 @@ impl Chunk {
                         self.outcomes.push((index, Err(SessionError::Rejected(why))));
                     }
                 },
-                // The caller needs the outcome of a frame that was sent.
+                // After a rejection, drop the frames that were never sent. The others stay open.
                 _ if is_rejected && !attempt.ticket.may_commit() => {}
                 _ => self.open.push((index, attempt)),
             }

@@ -27,8 +27,9 @@ pub(super) fn find(
         let mut paths = paths.remove(own.name).unwrap_or_default();
         edit.unwritten = paths.take_unwritten();
         let Paths { mut lost, lost_zeros, filled, .. } = paths;
-        // A zero is content if the field has another default. A filled path suggests a rename, and
-        // so that it may have one.
+        // Dropping a zero loses content if the default of its field is not zero. If this program
+        // also fills in a missing field, that may be the same field under a new name, with any
+        // default.
         let other_defaults = shape.and_then(|it| it.default.as_deref()).map(|it| not_zero(own, it));
         for path in lost_zeros {
             match !filled.is_empty() || other_defaults.iter().any(|it| it.contains(&path)) {

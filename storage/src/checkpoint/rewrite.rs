@@ -106,8 +106,8 @@ impl CheckpointStore {
     }
 }
 
-/// Estimates how many bytes a write in the old file takes, beyond the new pairs themselves. A
-/// rewrite takes the old tree.
+/// Estimates how many bytes a write in the old file costs, beyond the new pairs themselves. A
+/// rewrite costs the size of the old tree instead.
 ///
 /// Adjacent changes share pages, so each one counts the old pairs up to the next, or up to a page.
 fn cost_in_place(old: &Pin, changes: &SortedChanges<'_>) -> Result<u64, CheckpointError> {

@@ -383,7 +383,7 @@ impl Sim {
         self.names.values().map(|id| self.files[id].current.len() as u64).sum()
     }
 
-    /// Returns the free space of the volume, if the disk is one.
+    /// Returns the free space, if the disk models a volume whose files allocate blocks.
     fn free(&self) -> Option<u64> {
         let (volume, named) = (self.volume?, BTreeSet::from_iter(self.names.values()));
         let files = self.files.iter().filter(|(id, file)| file.handles > 0 || named.contains(id));

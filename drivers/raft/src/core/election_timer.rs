@@ -37,7 +37,7 @@ pub(super) struct ElectionTimer {
     now: usize,
     /// The terms for which this node has sent requests for votes since it last knew a leader, each
     /// with the tick of these requests.
-    asked: VecDeque<(u64, usize)>,
+    candidacies: VecDeque<(u64, usize)>,
     /// The term and role for which it was drawn.
     drawn_for: (u64, StateRole),
     random: fastrand::Rng,
@@ -51,7 +51,7 @@ impl ElectionTimer {
             growth_ticks: 0,
             growth_ticks_max: growth_ticks_max(timing),
             now: 0,
-            asked: VecDeque::new(),
+            candidacies: VecDeque::new(),
             drawn_for: (raft.term, raft.state),
             random: fastrand::Rng::with_seed(seed),
         };
@@ -63,14 +63,15 @@ impl ElectionTimer {
     pub(super) fn update(&mut self, raft: &mut Raft<Store>) {
         if raft.leader_id != 0 {
             self.growth_ticks = 0;
-            self.asked.clear();
+            self.candidacies.clear();
         }
         if self.drawn_for != (raft.term, raft.state) {
             self.drawn_for = (raft.term, raft.state);
             self.draw(raft);
             if raft.state == StateRole::Candidate {
-                self.asked.drain(..(self.asked.len() + 1).saturating_sub(ELECTIONS_MAX));
-                self.asked.push_back((raft.term, self.now));
+                self.candidacies
+                    .drain(..(self.candidacies.len() + 1).saturating_sub(ELECTIONS_MAX));
+                self.candidacies.push_back((raft.term, self.now));
             }
         }
     }
@@ -80,7 +81,9 @@ impl ElectionTimer {
         self.now += 1;
         if !is_vote_durable && raft.leader_id == 0 {
             raft.election_elapsed = 0;
-            if let Some((_, at)) = self.asked.back_mut().filter(|(term, _)| *term == raft.term) {
+            if let Some((_, at)) =
+                self.candidacies.back_mut().filter(|(term, _)| *term == raft.term)
+            {
                 *at = self.now;
             }
             self.grow_to(self.growth_ticks + GROWTH_FACTOR);
@@ -92,7 +95,8 @@ impl ElectionTimer {
     /// even after it has begun others.
     pub(super) fn on_vote(&mut self, term: u64, raft: &Raft<Store>) {
         let is_late = (term, StateRole::Candidate) != (raft.term, raft.state);
-        if let Some((_, at)) = self.asked.iter().find(|(asked, _)| is_late && *asked == term) {
+        if let Some((_, at)) = self.candidacies.iter().find(|(asked, _)| is_late && *asked == term)
+        {
             self.grow_to(GROWTH_FACTOR * (self.now - at));
         }
     }

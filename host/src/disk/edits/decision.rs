@@ -27,7 +27,8 @@ pub(super) struct Facts<'a> {
     pub(super) dropped_for: Option<u32>,
     pub(super) way: Way,
     pub(super) has_consent: bool,
-    /// Without this, a release that checked nothing may have run the same program.
+    /// Whether an earlier start has compared the fields. If not, the same program may already have
+    /// run on this data, under a release without that check.
     pub(super) was_checked: bool,
     /// Whether the log after the checkpoint has a step that another build has run first.
     pub(super) replays_other_build: bool,
@@ -47,8 +48,8 @@ pub(super) enum Verdict {
 }
 
 impl Facts<'_> {
-    /// A checkpoint has every value as its writer encodes it. So if the active program misses a
-    /// field, another one has left it out.
+    /// A checkpoint has every value as its writer encodes it. So if the program of the group's
+    /// active version has to fill a field with its default, another program has left it out.
     fn lacks_data(&self) -> bool {
         self.dropped_for.is_some()
             || self.edit.program == Program::Active && !self.edit.filled.is_empty()

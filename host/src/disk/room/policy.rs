@@ -97,14 +97,14 @@ pub(crate) struct Actions {
 pub(crate) struct GroupActions {
     pub(crate) urgency: Urgency,
     pub(crate) trim_through: Index,
-    /// Whether a newer checkpoint should take the place of the one that does not fit.
+    /// Whether a newer checkpoint should replace a waiting one for which the disk has no room.
     pub(crate) supersedes: bool,
     /// Whether the pins on older checkpoints must end now, because they may hold a replaced file.
     pub(crate) revokes_pins: bool,
 }
 
-/// Decides for all groups of a node. `shares` returns where the log of a group is. It is called
-/// only if space is not ample.
+/// Decides for all groups of a node. `shares` returns the log segments in which a group has
+/// entries. It is called only if space is not ample.
 pub(crate) fn decide(
     volume: &Volume,
     demands: &[Demand],

@@ -27,6 +27,7 @@ pub(super) enum TransferError {
     NoCheckpoint,
     #[error("the newest checkpoint is now at index {0}")]
     Outdated(Index),
+    /// The export of a database has expired, and its checkpoint has no content to send.
     #[error("the newest checkpoint is now only the position of the database")]
     OnlyPosition,
     #[error("other snapshots are being sent; retry later")]

@@ -201,7 +201,7 @@ impl Consensus {
         timeout + (flushes * flush_time).saturating_sub(configured)
     }
 
-    /// Records that `from` has built a batch that waits for a flush, its own or one of this node.
+    /// Records that `from` has built a batch which waits for a flush of `from` or of this node.
     /// That wait must not count against the timestamp of the batch.
     pub(crate) fn announce(&mut self, from: NodeId, value: ValueId, now: Now) {
         self.transit.announce(from, value, self.clock.own_at(now));
