@@ -212,7 +212,7 @@ async fn full_disk_spares_the_log_that_must_rebuild_a_damaged_checkpoint() {
         let node = cluster.node(N1);
         write(&*node, 1).await;
         node.checkpoint(LONG).await.unwrap();
-        let file = "checkpoint/g0.redb";
+        let (file, damaged) = ("checkpoint/g0.redb", node.status().groups[0].applied);
         volume.disk.zero(file, 4096..volume.open(file, OpenMode::Read).unwrap().len().unwrap());
         until("the finding", LONG, || node.metrics().damage, |it| it.is_unmended).await;
 
@@ -226,7 +226,11 @@ async fn full_disk_spares_the_log_that_must_rebuild_a_damaged_checkpoint() {
         }
         let state = || (node.health(), node.status().groups[0].log_first);
         until("a full disk", LONG, state, |it| it.0 == Health::StorageFull || it.1 > 1).await;
-        assert_eq!(state().1, 1);
+        // If the shortage has hurried a checkpoint, that one has rewritten the pair.
+        if state().1 > 1 {
+            assert!(state().1 > damaged + 1, "the log begins at {}", state().1);
+            until("the mending", LONG, || node.metrics().damage, |it| !it.is_unmended).await;
+        }
         cluster.stop(N1).await;
 
         // The start needs room for a new checkpoint.
