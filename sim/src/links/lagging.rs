@@ -20,8 +20,8 @@ const WRITE_RATE: usize = 1_000_000;
 const WRITERS: u8 = 8;
 const ABSENCE: Duration = Duration::from_secs(5);
 
-/// Three times as long as the spare capacity of the link needs for the missed writes.
-const CATCH_UP_MAX: Duration = Duration::from_secs(30);
+/// The missed writes need 10 s of the spare capacity, or twice that with a long round trip.
+const CATCH_UP_MAX: Duration = Duration::from_secs(45);
 
 /// A validator has caught up if it keeps up for this long, and gets each write only once.
 const KEEPS_UP_FOR: Duration = Duration::from_secs(3);

@@ -2,7 +2,7 @@
 //!
 //! The peers of a node share its rate evenly. The hub below adds the delay and the loss.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -47,13 +47,14 @@ pub(super) struct State {
 pub(super) struct Downlink {
     node: NodeId,
     rate: usize,
-    busy: Mutex<BTreeSet<NodeId>>,
+    /// The bytes that each sender had queued at its last tick.
+    queues: Mutex<BTreeMap<NodeId, usize>>,
     bytes: AtomicUsize,
 }
 
 impl Downlink {
     pub(super) fn new(node: NodeId, rate: usize) -> Self {
-        Self { node, rate, busy: Mutex::default(), bytes: AtomicUsize::new(0) }
+        Self { node, rate, queues: Mutex::default(), bytes: AtomicUsize::new(0) }
     }
 
     /// Returns how many bytes the link has carried.
@@ -61,15 +62,22 @@ impl Downlink {
         self.bytes.load(Relaxed)
     }
 
-    /// Returns the bytes that a sender may send in this tick.
-    fn share(&self, sender: NodeId, is_busy: bool) -> usize {
-        let mut busy = self.busy.lock().expect("a panic ends the run");
-        if is_busy {
-            busy.insert(sender)
-        } else {
-            busy.remove(&sender)
-        };
-        self.rate / TICKS_PER_SECOND / busy.len().max(1)
+    /// Returns the bytes that a sender with `queued` bytes may send in this tick.
+    fn share(&self, sender: NodeId, queued: usize) -> usize {
+        let mut queues = self.queues.lock().expect("a panic ends the run");
+        queues.insert(sender, queued);
+        // The senders with short queues leave the rest of their shares to the others.
+        let mut sorted = Vec::from_iter(queues.values().copied());
+        sorted.sort_unstable();
+        let mut left = self.rate / TICKS_PER_SECOND;
+        for (served, bytes) in sorted.iter().enumerate() {
+            let even = left / (sorted.len() - served);
+            if *bytes >= queued.min(even) {
+                return even;
+            }
+            left -= bytes;
+        }
+        left
     }
 }
 
@@ -93,8 +101,9 @@ impl Uplink {
     fn tick(&self) {
         let State { rate, limits, downlink, sent_bytes, queues, .. } = &mut *self.state();
         let mut downlink_left = downlink.as_ref().map_or(0, |link| {
-            let is_busy = queues.iter().any(|(key, it)| key.0 == link.node && !it.is_empty());
-            link.share(self.inner.local_id(), is_busy)
+            let own = queues.iter().filter(|(key, _)| key.0 == link.node);
+            let queued = own.flat_map(|(_, queue)| queue).map(|(_, unsent)| unsent).sum();
+            link.share(self.inner.local_id(), queued)
         });
         let mut left = *rate / TICKS_PER_SECOND;
         for channel in PRIORITIES {

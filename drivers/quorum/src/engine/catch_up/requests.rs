@@ -192,7 +192,9 @@ impl Requests {
         if has_advanced {
             self.latency = latency;
         }
-        let has_more = !has_next && peers.get(from).is_some_and(|peer| peer.is_ahead(view));
+        // The batches that a node holds while it is far behind do not reach up to the present.
+        let can_follow = has_next && !self.is_far_behind;
+        let has_more = !can_follow && peers.get(from).is_some_and(|peer| peer.is_ahead(view));
         if has_advanced {
             self.report(is_full && has_more, view, out);
         }
