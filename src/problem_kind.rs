@@ -313,7 +313,11 @@ impl ProblemKind {
                  `quorate init-node --card CARD --again` and `quorate validator install` instead. \
                  To replace the authority or a secret, run `quorate certs rotate`."
             }
-            Self::CertificateReloadFailed | Self::HttpReloadFailed => {
+            Self::HttpReloadFailed => {
+                "The previous certificates stay in use, and tokens may have ended. The node would \
+                 not start again. Correct the file, and send SIGHUP."
+            }
+            Self::CertificateReloadFailed => {
                 "The previous contents stay in use, but the node would not start again. Correct \
                  the file, and send SIGHUP."
             }

@@ -97,7 +97,8 @@ impl Mount {
     ///
     /// # Errors
     ///
-    /// The file is unusable, and its previous contents stay in use.
+    /// The file is unusable, and its previous contents stay in use. With only a wrong mode, it
+    /// still removes tokens.
     pub fn reload(&self) -> Result<(), ServerError> {
         self.0.gate.credentials().reload_and_report(Some(self.0.state.node()))
     }

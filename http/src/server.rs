@@ -195,8 +195,9 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// A file is unusable, and its previous contents stay in use. Unusable certificates do not keep
-    /// the tokens from being reloaded, nor the reverse.
+    /// A file is unusable, and its previous contents stay in use. A tokens file with only a wrong
+    /// mode still removes tokens. Unusable certificates do not keep the tokens from being reloaded,
+    /// nor the reverse.
     pub fn reload(&self) -> Result<(), ServerError> {
         self.credentials.reload_and_report(self.node.as_ref().and_then(Weak::upgrade).as_deref())
     }

@@ -84,6 +84,9 @@ fn as_text(config: &Config, restored: &Restored, at: Option<SystemTime>) -> Stri
         _ => format!(" with shard.groups = {groups} and shard.added_groups = {added}"),
     };
     let next = match config.transport.kind.as_str() {
+        "none" if plug_ins::tolerance(&config.driver.kind) == Some(Tolerance::Lies) => format!(
+            "use it as a single node{settings}; to grow a cluster, restore without --driver"
+        ),
         "none" => format!(
             "use it as a single node{settings}, or grow a cluster: {} init-cluster --from {} \
              --founders HOST:PORT,.. --like OLD/node/node.toml",

@@ -31,7 +31,7 @@ pub(crate) fn found(setup: &Setup, inherited: &Inherited) -> Result<Founding, St
             "a switch to the quorum driver must start with {node} as the only validator, but \
              genesis_file has {} as validators; create a genesis for {node} with `quorate \
              init-cluster --driver quorum --from DATA --nodes {node}=HOST:PORT,...`, and add the \
-             other nodes once it runs",
+             other nodes once it runs; to restore a backup, first do so without `--config`",
             names(all)
         ));
     }
