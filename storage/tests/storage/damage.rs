@@ -345,11 +345,11 @@ fn reads_that_fail_for_a_while_are_no_damage() {
 #[test]
 fn small_files_do_not_show_that_the_device_works() {
     let disk = filled().0.fork(Keep::None);
-    for (path, _) in disk.files().iter().filter(|(_, bytes)| bytes.len() > 4096) {
-        disk.fail_reads(path, 0..u64::MAX);
+    for (path, bytes) in disk.files().iter().filter(|(_, bytes)| bytes.len() > 4096) {
+        (0..bytes.len() as u64).step_by(512).for_each(|offset| disk.lose_sector(path, offset));
     }
     let error = mend(&disk, true).unwrap_err();
-    assert!(error.damage().is_none(), "{error}");
+    assert!(error.to_string().contains("other files are unreadable too"), "{error}");
 }
 
 #[test]
