@@ -64,7 +64,7 @@ pub(crate) async fn close(
         Some(LastCheckpoint::Required) => replicator.checkpoint(CHECKPOINT_TIMEOUT).await,
         Some(LastCheckpoint::IfQuick) => {
             if let Err(error) = replicator.checkpoint(deadline.saturating_sub(clock.now())).await {
-                tracing::info!("the node closes without a last checkpoint: {error}");
+                tracing::warn!("the node closes without a last checkpoint: {error}");
             }
             Ok(())
         }

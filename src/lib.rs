@@ -164,7 +164,7 @@ mod duration;
 mod error;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod forming;
-#[cfg(feature = "quic")]
+#[cfg(all(feature = "hosted", feature = "quic"))]
 mod found_cluster;
 mod leadership;
 #[cfg(feature = "quic")]
@@ -229,7 +229,7 @@ pub use config::{
 };
 pub use drivers::Drivers;
 pub use error::NodeError;
-#[cfg(feature = "quic")]
+#[cfg(all(feature = "hosted", feature = "quic"))]
 pub use found_cluster::{FoundedCluster, found_cluster};
 pub use leadership::{Leadership, LeadershipWatch};
 pub use measurement::Measurement;
