@@ -82,6 +82,7 @@ mod scenario;
 mod services;
 mod short_run;
 mod simulation;
+#[cfg(feature = "cli")]
 mod slow_disks;
 mod state_dump;
 mod sweep;
