@@ -43,8 +43,8 @@ use crate::machine::prefetch::{prefetch, prefetch_runs};
 use crate::machine::restore::{Restored, restore};
 use crate::machine::router::ShardRouter;
 use crate::machine::torn::{Settlement, settlements};
+use crate::moves::action::is_move;
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
-use crate::moves::step::is_step;
 use crate::rows::PREFETCH_KEYS;
 use crate::rows::table::VALUE_TABLE;
 use crate::state::apply::TypeOperation;
@@ -392,7 +392,7 @@ impl ShardMachine {
                 outcomes.answer(envelope::encode_refusal(&not_serving()));
                 return outcomes.void();
             }
-            Err(_) if is_step(admission.operation) => {
+            Err(_) if is_move(admission.operation) => {
                 return self.move_context(shard, state, now, outcomes).apply(admission.operation);
             }
             Err(_) if is_removal(admission.operation) => {
@@ -499,7 +499,7 @@ impl StateMachine for ShardMachine {
             Ok((_, kind, body)) if TYPE_KINDS.contains(&kind) => {
                 return self.shards.types.check_known(&self.types, kind, body);
             }
-            Err(_) if is_step(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
+            Err(_) if is_move(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
             Err(unknown @ Refusal::UnknownKind { .. }) => return Err(unknown.to_string()),
             // Unlike the refusal of a decided frame, this text is not hashed.
             Err(Refusal::UnknownVersion { version }) => {
@@ -521,12 +521,12 @@ impl StateMachine for ShardMachine {
     fn validate(&self, frame: &Frame) -> Result<(), String> {
         let permission = |operation: &[u8]| match self.extensions.of_op(operation) {
             Ok((extension, kind, body)) => extension.permission(kind, body),
-            Err(_) if is_step(operation) => Permission::ClusterAdmin,
+            Err(_) if is_move(operation) => Permission::ClusterAdmin,
             Err(_) => Permission::ReadWrite,
         };
         self.access.authorize(frame, permission).map_err(|denial| denial.message)?;
         let frame = &*access::without_principal(frame);
-        if is_step(&frame.payload) {
+        if is_move(&frame.payload) {
             return Ok(());
         }
         if let Some(role) = self.world.placements.role(&frame.shard)

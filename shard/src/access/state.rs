@@ -16,7 +16,7 @@ use crate::access::runner;
 use crate::envelope::denial::{Denial, DenialKind};
 use crate::extension::idempotency::wire::{KEYS_FROM_PROTOCOL, Keyed};
 use crate::extension::permission::Permission;
-use crate::moves::step::is_step;
+use crate::moves::action::is_move;
 use crate::{Refusal, envelope};
 
 /// Why a program refuses a policy with keys. This is never replicated.
@@ -157,7 +157,7 @@ impl AccessState {
         let keyed = Keyed::decode(operation).filter(|_| protocol >= KEYS_FROM_PROTOCOL);
         let operation = keyed.map_or(operation, |keyed| keyed.operation);
         // A limit must not prevent its own removal, or prolong a move.
-        let is_exempt = || principal == Some(ROOT) || is_change(operation) || is_step(operation);
+        let is_exempt = || principal == Some(ROOT) || is_change(operation) || is_move(operation);
         let authenticated = principal.filter(|_| self.policy.is_enforced());
         let admission = Admission { operation, keyed, principal: authenticated, limit: None };
         if !self.policy.has_limits() || is_exempt() {

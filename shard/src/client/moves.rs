@@ -16,8 +16,8 @@ use super::moves::location::Location;
 use super::moves::mover::Mover;
 use crate::kv::{KvReadError, OrgReadOptions, ReadOptions};
 use crate::limits::PAGE_KEYS_MAX;
+use crate::moves::action::{Action, Listing, PAGE_BYTES_MAX};
 use crate::moves::apply::LISTING_MAX;
-use crate::moves::step::{Listing, PAGE_BYTES_MAX, Step};
 use crate::state::wire::HAS_VALUES;
 use crate::store::routing::placement::Role;
 use crate::{Kv, Refusal};
@@ -25,7 +25,7 @@ use crate::{Kv, Refusal};
 /// Moves namespaces between groups. Once an access rule exists, every method needs
 /// [`Right::Admin`](crate::access::Right::Admin) on all namespaces.
 ///
-/// `within` limits the wait for each step, not the whole call.
+/// `within` limits the wait for each action, not the whole call.
 ///
 /// # Cancel safety
 ///
@@ -53,7 +53,7 @@ impl Moves {
         Self { trusts_node: true, ..self }
     }
 
-    /// Sets how many bytes each step copies. The default is the maximum, 256 KiB.
+    /// Sets how many bytes each action copies. The default is the maximum, 256 KiB.
     #[must_use]
     pub fn page_bytes(self, page_bytes: u32) -> Self {
         Self { page_bytes, ..self }
@@ -97,7 +97,7 @@ impl Moves {
         let mut roles = vec![(source.group, source.role)];
         let Role { epoch, peer, .. } = source.role;
         if epoch > 0 {
-            roles.push((peer, mover.holding(peer, Step::Inspect).await?.role));
+            roles.push((peer, mover.holding(peer, Action::Inspect).await?.role));
         }
         Ok(Location::from_roles(mover.shard, source.group, &roles))
     }
@@ -170,11 +170,11 @@ impl Moves {
         let (mover, status) = (self.mover(&any, within), self.kv.session().replicator().status());
         let groups: Vec<_> = status.active_groups().map(|group| group.group).collect();
         let mut roles: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        // With one group nothing has moved, and its nodes need not know the step.
+        // With one group nothing has moved, and its nodes need not know the action.
         for group in groups.into_iter().filter(|_| status.groups.len() > 1) {
             let mut after = None;
             loop {
-                let listing: Listing = mover.step(group, &Step::List { after }).await?;
+                let listing: Listing = mover.perform(group, &Action::List { after }).await?;
                 after = listing.get(LISTING_MAX - 1).map(|(last, _)| last.clone());
                 for (shard, role) in listing {
                     roles.entry(shard).or_default().push((group, role));

@@ -5,7 +5,7 @@ use quorate_replicator::{Frame, FrameRole, GroupId, Route, Router, ShardKey};
 
 use crate::Shards;
 use crate::access::without_principal;
-use crate::moves::step::{is_release, is_step};
+use crate::moves::action::{is_move, is_release};
 use crate::store::routing::route::is_whole;
 
 #[derive(Debug)]
@@ -50,5 +50,5 @@ impl Router for ShardRouter {
 
 /// Returns whether only the group that serves the frame's namespace can apply the frame.
 fn is_operation(frame: &Frame) -> bool {
-    frame.role() == FrameRole::Mutation && !is_step(&without_principal(frame).payload)
+    frame.role() == FrameRole::Mutation && !is_move(&without_principal(frame).payload)
 }

@@ -1,4 +1,4 @@
-//! Applies the steps of a move to one shard.
+//! Applies the actions of a move to one shard.
 //!
 //! A shard that is not serving is in neither the deadline index nor the histories of its group.
 //! Nothing expires and nothing is evicted, so every page comes from the same state.
@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_replicator::limits::SYSTEM_ORG;
 use quorate_replicator::{GroupId, LogTime, Outcomes, planted};
 
+use super::action::{Action, Cursor, Holding, KIND, PAGE_BYTES_MAX, Page, Report};
 use super::pages::{self, Contents};
-use super::step::{Cursor, Holding, KIND, PAGE_BYTES_MAX, Page, Report, Step};
 use crate::Refusal;
 use crate::envelope::{self, Bounded, encode_answer};
 use crate::extension::extensions::Extensions;
@@ -50,7 +50,7 @@ pub(crate) struct MoveBatch {
     pub(crate) fences: Vec<Fence>,
 }
 
-/// One step on one shard.
+/// One action on one shard.
 pub(crate) struct MoveContext<'a> {
     pub(crate) core: &'a mut Core,
     pub(crate) world: &'a World,
@@ -75,55 +75,55 @@ fn refusal(detail: &str) -> Refusal {
 }
 
 impl MoveContext<'_> {
-    /// Applies and answers the step in `operation`.
+    /// Applies and answers the action in `operation`.
     pub(crate) fn apply(mut self, operation: &[u8]) {
-        let step = envelope::open_op(operation).and_then(|(_, body)| envelope::decode_body(body));
-        let answer = step.and_then(|step| self.step(step));
+        let action = envelope::open_op(operation).and_then(|(_, body)| envelope::decode_body(body));
+        let answer = action.and_then(|action| self.perform(action));
         self.outcomes.answer(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)));
     }
 
-    fn step(&mut self, step: Step) -> Result<Bytes, Refusal> {
+    fn perform(&mut self, action: Action) -> Result<Bytes, Refusal> {
         let role = self.role();
         let is = |phase, epoch| (role.phase, role.epoch) == (phase, epoch);
-        match step {
-            Step::Inspect => {}
-            Step::List { after } => {
+        match action {
+            Action::Inspect => {}
+            Action::List { after } => {
                 self.charge_long_reply()?;
                 return Ok(encode_answer(&self.world.placements.list(after.as_ref(), LISTING_MAX)));
             }
             _ if self.shard.key().org() == SYSTEM_ORG => {
                 return Err(refusal("the namespaces of this organisation cannot move"));
             }
-            Step::Read { epoch, at, bytes_max } => {
+            Action::Read { epoch, at, bytes_max } => {
                 self.charge_long_reply()?;
                 return Ok(encode_answer(
                     &is(Phase::Leaving, epoch).then(|| self.read(at, bytes_max)),
                 ));
             }
-            Step::Prepare { source } => self.prepare(source)?,
-            Step::Fence { .. } if !self.state.values.is_empty() => {
+            Action::Prepare { source } => self.prepare(source)?,
+            Action::Fence { .. } if !self.state.values.is_empty() => {
                 return Err(refusal("it holds a value of a replicated type, which cannot move"));
             }
-            Step::Fence { epoch, target } => {
+            Action::Fence { epoch, target } => {
                 self.batch.fences.push(Fence { shard: Arc::clone(self.shard), epoch, target });
             }
-            Step::Copy(page) => self.copy(&page)?,
-            Step::Decline { epoch, source } => {
+            Action::Copy(page) => self.copy(&page)?,
+            Action::Decline { epoch, source } => {
                 if is(Phase::Arriving, epoch) || role.phase.is_away() && role.epoch < epoch {
                     self.go_away(epoch, source, self.placement());
                 }
             }
-            Step::Unfence { epoch } if is(Phase::Leaving, epoch) => self.serve(self.placement()),
-            Step::Release { epoch } if is(Phase::Leaving, epoch) => {
+            Action::Unfence { epoch } if is(Phase::Leaving, epoch) => self.serve(self.placement()),
+            Action::Release { epoch } if is(Phase::Leaving, epoch) => {
                 self.core.retention.forget(self.shard, self.state);
                 let departure = Some((self.batch.index, role.peer));
                 self.go_away(epoch, role.peer, Placement { departure, ..self.placement() });
             }
-            Step::Clear if role.phase == Phase::Clearing => {
+            Action::Clear if role.phase == Phase::Clearing => {
                 self.core.removals -=
                     self.clear(self.core.removals.min(DELETE_PREFIX_MAX as usize));
             }
-            Step::Unfence { .. } | Step::Release { .. } | Step::Clear => {}
+            Action::Unfence { .. } | Action::Release { .. } | Action::Clear => {}
         }
         Ok(encode_answer(&self.report()))
     }

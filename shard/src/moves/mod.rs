@@ -7,9 +7,9 @@
 //!   target:  --Prepare--> Gone --Copy--> Arriving --last Copy--> Serving
 //! ```
 //!
-//! Each step is a frame in one group, and takes effect only in the state that it names. A mover
-//! keeps nothing: it looks at both groups and proposes the next step. Movers may therefore crash,
-//! repeat steps or run concurrently.
+//! Each action is a frame in one group, and takes effect only in the state that it names. A mover
+//! keeps nothing: it looks at both groups and proposes the next action. Movers may therefore crash,
+//! repeat actions or run concurrently.
 //!
 //! # Guarantees
 //!
@@ -23,9 +23,9 @@
 //! 4. **Reads stay linearizable**, and are served throughout. Writes wait while the namespace is
 //!    copied.
 
+pub(crate) mod action;
 pub(crate) mod apply;
 mod pages;
-pub(crate) mod step;
 
 pub use crate::client::moves::Moves;
 pub use crate::client::moves::error::MoveError;

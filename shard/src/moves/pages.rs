@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::step::{Cursor, PAGE_PIECES_MAX, Page, Piece};
+use super::action::{Cursor, PAGE_PIECES_MAX, Page, Piece};
 use crate::Refusal;
 use crate::extension::extensions::Extensions;
 use crate::limits::KEY_BYTES_MAX;

@@ -11,7 +11,7 @@ use crate::access::policy::Policy;
 use crate::access::right::Right;
 use crate::access::wire::{Attributed, is_change, operation_of, without_principal};
 use crate::extension::idempotency::replies::for_subscriber;
-use crate::moves::step::is_step;
+use crate::moves::action::is_move;
 
 /// Wraps the handler of a principal.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Subscriber {
         let mut frame = without_principal(&accepted.frame).into_owned();
         if !policy.allows_all(&self.principal, Right::Admin) {
             let may_watch = policy.allows(&self.principal, Right::Watch, &frame.shard);
-            if !may_watch || is_change(&frame.payload) || is_step(&frame.payload) {
+            if !may_watch || is_change(&frame.payload) || is_move(&frame.payload) {
                 return None;
             }
             let author = Attributed::decode(&accepted.frame.payload);

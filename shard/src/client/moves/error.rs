@@ -54,8 +54,8 @@ pub enum MoveError {
          talks to"
     )]
     Untrusted,
-    /// A step failed, or its outcome is unknown. Writes to the namespace may wait until the move is
-    /// repeated or cancelled.
+    /// An action failed, or its outcome is unknown. Writes to the namespace may wait until the move
+    /// is repeated or cancelled.
     #[error("a step of the move failed: {0}")]
     Step(#[from] KvError),
     /// The namespaces could not be listed.
@@ -74,7 +74,7 @@ impl MoveError {
             Self::Busy { .. } | Self::Overtaken { .. } => ErrorKind::Conflict,
             Self::Inconsistent { .. } => ErrorKind::Fault,
             Self::Step(error) if error.kind() == ErrorKind::Denied => ErrorKind::Denied,
-            // Earlier steps may have taken effect, whatever became of this one.
+            // Earlier actions may have taken effect, whatever became of this one.
             Self::Step(_) => ErrorKind::OutcomeUnknown,
             Self::Read(error) => error.kind(),
             Self::Policy(error) => error.kind(),

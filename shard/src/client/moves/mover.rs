@@ -1,4 +1,4 @@
-//! Proposes the steps that move one namespace.
+//! Proposes the actions that move one namespace.
 //!
 //! Every decision rests on a reply that stays true: a group's epoch never falls, and a target that
 //! has taken over or declined never reverses that.
@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::error::MoveError;
 use crate::access::Access;
 use crate::kv::KvError;
-use crate::moves::step::{Holding, KIND, Page, Report, Step};
+use crate::moves::action::{Action, Holding, KIND, Page, Report};
 use crate::store::routing::placement::{Phase, Role};
 use crate::{Kv, Refusal};
 
@@ -65,7 +65,7 @@ impl Mover<'_> {
                 }
                 self.prepare(&source, to).await?;
                 let epoch = epoch.saturating_add(1);
-                let fenced = self.report(source.group, Step::Fence { epoch, target: to }).await;
+                let fenced = self.report(source.group, Action::Fence { epoch, target: to }).await;
                 fenced.map_err(|error| self.refused_by(to, error))?;
                 has_begun = true;
             }
@@ -88,7 +88,7 @@ impl Mover<'_> {
     pub(super) async fn find(&self) -> Result<Source, MoveError> {
         let mut group = self.kv.session().replicator().group(&self.shard);
         for visit in 0..2 * self.status().groups.len() + EXTRA_VISITS {
-            let Report { protocol, holding, .. } = self.report(group, Step::Inspect).await?;
+            let Report { protocol, holding, .. } = self.report(group, Action::Inspect).await?;
             let Holding { role, bytes, .. } = match holding {
                 Some(holding) => holding,
                 None if visit == 0 => {
@@ -112,7 +112,7 @@ impl Mover<'_> {
             // An added group starts without a policy.
             Access::new(self.kv.clone()).sync(self.within).await?;
         }
-        let report = self.report(to, Step::Prepare { source: source.group }).await;
+        let report = self.report(to, Action::Prepare { source: source.group }).await;
         let Report { protocol, room, holding } = report.map_err(|it| self.refused_by(to, it))?;
         let target = holding.ok_or_else(|| self.inconsistent())?;
         if target.role.epoch > source.role.epoch {
@@ -144,7 +144,7 @@ impl Mover<'_> {
         match self.conclude(source, Intent::Complete).await {
             Err(error @ MoveError::Step(KvError::Refused(_))) => {
                 self.conclude(source, Intent::Cancel).await?;
-                self.clear(source.role.peer, self.holding(source.role.peer, Step::Clear).await?)
+                self.clear(source.role.peer, self.holding(source.role.peer, Action::Clear).await?)
                     .await?;
                 Err(self.refused_by(source.role.peer, error))
             }
@@ -155,34 +155,34 @@ impl Mover<'_> {
     /// Gets the target of a fenced source to decide, and passes its decision to the source.
     async fn conclude(&self, source: &Source, intent: Intent) -> Result<(), MoveError> {
         let Role { epoch, peer: to, .. } = source.role;
-        let mut target = self.holding(to, Step::Inspect).await?;
+        let mut target = self.holding(to, Action::Inspect).await?;
         let decision = loop {
             if target.role.has_taken_over(epoch) {
-                break Step::Release { epoch };
+                break Action::Release { epoch };
             }
             let has_declined = target.role.has_declined(epoch);
             planted!(UnfencedEarly, has_declined = has_declined || intent == Intent::Cancel);
             if has_declined {
-                break Step::Unfence { epoch };
+                break Action::Unfence { epoch };
             }
             let is_arriving = (target.role.phase, target.role.epoch) == (Phase::Arriving, epoch);
             if !is_arriving && !target.role.phase.is_away() {
                 return Err(self.inconsistent());
             }
-            let step = match intent {
+            let action = match intent {
                 Intent::Report => return Err(MoveError::Busy { shard: self.shard.clone(), to }),
-                Intent::Cancel => Step::Decline { epoch, source: source.group },
-                Intent::Complete if target.role.phase == Phase::Clearing => Step::Clear,
+                Intent::Cancel => Action::Decline { epoch, source: source.group },
+                Intent::Complete if target.role.phase == Phase::Clearing => Action::Clear,
                 Intent::Complete => {
-                    let read = Step::Read { epoch, at: target.next, bytes_max: self.page_bytes };
-                    match self.step::<Option<Page>>(source.group, &read).await? {
-                        Some(page) => Step::Copy(page),
+                    let read = Action::Read { epoch, at: target.next, bytes_max: self.page_bytes };
+                    match self.perform::<Option<Page>>(source.group, &read).await? {
+                        Some(page) => Action::Copy(page),
                         // Another mover has concluded the move.
                         None => return Ok(()),
                     }
                 }
             };
-            target = self.holding(to, step).await?;
+            target = self.holding(to, action).await?;
         };
         self.report(source.group, decision).await.map(drop)
     }
@@ -194,36 +194,40 @@ impl Mover<'_> {
             return Ok(());
         }
         // A namespace that has returned is found without passing the group that it came from.
-        self.clear(peer, self.holding(peer, Step::Release { epoch }).await?).await
+        self.clear(peer, self.holding(peer, Action::Release { epoch }).await?).await
     }
 
     async fn clear(&self, group: GroupId, mut holding: Holding) -> Result<(), MoveError> {
         while holding.role.phase == Phase::Clearing {
-            holding = self.holding(group, Step::Clear).await?;
+            holding = self.holding(group, Action::Clear).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn holding(&self, group: GroupId, step: Step) -> Result<Holding, MoveError> {
-        self.report(group, step).await?.holding.ok_or_else(|| self.inconsistent())
-    }
-
-    async fn report(&self, group: GroupId, step: Step) -> Result<Report, MoveError> {
-        self.step(group, &step).await
-    }
-
-    pub(super) async fn step<T: DeserializeOwned>(
+    pub(super) async fn holding(
         &self,
         group: GroupId,
-        step: &Step,
+        action: Action,
+    ) -> Result<Holding, MoveError> {
+        self.report(group, action).await?.holding.ok_or_else(|| self.inconsistent())
+    }
+
+    async fn report(&self, group: GroupId, action: Action) -> Result<Report, MoveError> {
+        self.perform(group, &action).await
+    }
+
+    pub(super) async fn perform<T: DeserializeOwned>(
+        &self,
+        group: GroupId,
+        action: &Action,
     ) -> Result<T, MoveError> {
         let shard = self.shard.in_group(group);
         loop {
-            match self.kv.call(&shard, KIND, step, self.within).await {
+            match self.kv.call(&shard, KIND, action, self.within).await {
                 // A driver that ignores addresses would pass off one group as another.
                 Ok(done) if done.position.group != group => return Err(self.inconsistent()),
                 Ok(done) => return Ok(done.answer),
-                // Both concern long replies, whose steps change nothing.
+                // Both concern long replies, whose actions change nothing.
                 Err(
                     KvError::ReplyForgotten { .. }
                     | KvError::Refused(Refusal::BatchRepliesTooLarge { .. }),
@@ -241,7 +245,7 @@ impl Mover<'_> {
         MoveError::Refused { shard: self.shard.clone(), to, reason }
     }
 
-    /// Presents the refusal of a step as that of the move.
+    /// Presents the refusal of an action as that of the move.
     fn refused_by(&self, to: GroupId, error: MoveError) -> MoveError {
         match error {
             MoveError::Step(KvError::Refused(Refusal::Other { code: KIND, detail })) => {

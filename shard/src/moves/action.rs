@@ -1,6 +1,6 @@
-//! The steps of a move, and their replies.
+//! The actions of a move, and their replies.
 //!
-//! The field order and the variant names are stored in the log, and must not change. A new step
+//! The field order and the variant names are stored in the log, and must not change. A new action
 //! needs a new kind.
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::envelope::{self, Bounded};
 use crate::store::routing::placement::Role;
 
-/// The operation kind of all steps, and the code of their refusals.
+/// The operation kind of all actions, and the code of their refusals.
 pub(crate) const KIND: u16 = 130;
 
 /// The most bytes of keys and values in a page, which leaves a batch room for other frames.
@@ -19,23 +19,23 @@ pub(crate) const PAGE_BYTES_MAX: u32 = 256 << 10;
 /// The most pieces in a page, which bounds the time that applying it takes.
 pub(crate) const PAGE_PIECES_MAX: usize = 4096;
 
-/// Returns whether an operation is a step of a move.
+/// Returns whether an operation is an action of a move.
 #[inline]
-pub(crate) fn is_step(operation: &[u8]) -> bool {
+pub(crate) fn is_move(operation: &[u8]) -> bool {
     let [low, high] = KIND.to_le_bytes();
     operation.starts_with(&[envelope::VERSION, low, high])
 }
 
-/// Returns whether an operation is a [`Step::Release`].
+/// Returns whether an operation is an [`Action::Release`].
 pub(crate) fn is_release(operation: &[u8]) -> bool {
     let Ok((KIND, body)) = envelope::open_op(operation) else { return false };
-    matches!(envelope::decode_body(body), Ok(Step::Release { .. }))
+    matches!(envelope::decode_body(body), Ok(Action::Release { .. }))
 }
 
-/// One step for the namespace of its frame. A step that does not fit the state changes nothing.
+/// One action for the namespace of its frame. One that does not fit the state changes nothing.
 /// The reply is a [`Report`], unless stated otherwise.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Step {
+pub(crate) enum Action {
     Inspect,
     /// Target: gives the namespace a placement, so that the group admits its frames.
     Prepare {
@@ -75,7 +75,7 @@ pub(crate) enum Step {
     },
 }
 
-/// The state of a group after a step.
+/// The state of a group after an action.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) protocol: u8,
