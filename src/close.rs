@@ -7,18 +7,18 @@ use std::time::Duration;
 use quorate_lock::Locks;
 use quorate_replicator::{
     AdminError, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Replicator,
-    Role, Transport, join_unordered,
+    Role, Transport, Voting, join_unordered,
 };
 
-/// Total timeout for closing locks, for the transfers, and for the checkpoint of a member. A
-/// healthy cluster needs only a few round trips.
+/// Total timeout for closing locks and for the transfers. A healthy cluster needs only a few round
+/// trips.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The part of that timeout for locks, so that a guard that is never dropped leaves time for the
 /// transfers.
 const LOCKS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The timeout for the checkpoint of a single node, which keeps an edited program from a replay.
+/// The timeout for the [`LastCheckpoint`].
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of [`Node::close_with_report`](crate::Node::close_with_report).
@@ -38,7 +38,7 @@ pub(crate) enum LastCheckpoint {
     /// A single node has no peer with the results of its commands.
     Required,
     /// A member stores only what its peers have confirmed, so it must still run meanwhile.
-    IfQuick,
+    WithQuorum,
 }
 
 /// Closes a node. It spawns no task and sets no timer, so that it works on any thread.
@@ -62,8 +62,8 @@ pub(crate) async fn close(
     };
     let checkpoint = match last_checkpoint.filter(|_| is_running(&replicator.health())) {
         Some(LastCheckpoint::Required) => replicator.checkpoint(CHECKPOINT_TIMEOUT).await,
-        Some(LastCheckpoint::IfQuick) => {
-            if let Err(error) = replicator.checkpoint(deadline.saturating_sub(clock.now())).await {
+        Some(LastCheckpoint::WithQuorum) => {
+            if let Err(error) = checkpoint_with_quorum(replicator, transport).await {
                 tracing::warn!("the node closes without a last checkpoint: {error}");
             }
             Ok(())
@@ -79,6 +79,34 @@ pub(crate) async fn close(
             Err(CloseError::NoCheckpoint { reason })
         }
         Err(error) => Err(CloseError::NoCheckpoint { reason: error.to_string() }),
+    }
+}
+
+/// Waits for a checkpoint as long as the node has room for it, and reaches the peers that must
+/// confirm it. Each attempt gets twice the time of the last, because it asks for a later index.
+async fn checkpoint_with_quorum(
+    replicator: &dyn Replicator,
+    transport: Option<&dyn Transport>,
+) -> Result<(), AdminError> {
+    let (mut within, mut left) = (PREPARE_TIMEOUT, CHECKPOINT_TIMEOUT);
+    loop {
+        let stored = replicator.checkpoint(within).await;
+        left -= within;
+        let (status, peers) = (replicator.status(), transport.map(Transport::peers));
+        let is_up = |node| {
+            node == status.node || peers.iter().any(|it| it.contains(&(node, PeerState::Connected)))
+        };
+        let has_quorum = |group: &GroupStatus| {
+            let voting = group.voting.clone().unwrap_or_else(|| Voting::majority(&group.members));
+            voting.failures_tolerated(is_up).is_some()
+        };
+        let may_finish = matches!(stored, Err(AdminError::Unfinished { .. }))
+            && status.health != Health::StorageFull
+            && status.groups.iter().all(has_quorum);
+        if !may_finish || left.is_zero() {
+            return stored;
+        }
+        within = left.min(2 * within);
     }
 }
 

@@ -129,11 +129,11 @@ impl<S: ?Sized> Node<S> {
 
     /// Shuts the node down and releases its data directory. It may be called again.
     ///
-    /// The node first closes its locks, and transfers the groups that it leads to
-    /// other voters. With types, it also makes a [checkpoint](Self::checkpoint). A member has two
-    /// seconds for all that. A single node with types or a database has a minute for its
-    /// checkpoint. The node then waits for a running call of the state machine, and for a second
-    /// for the checkpoints that are in progress or cheap.
+    /// The node first closes its locks, and transfers the groups that it leads to other voters,
+    /// within two seconds. With types, or alone with a database, it then waits up to a minute for a
+    /// [checkpoint](Self::checkpoint). A member gives that up sooner if it reaches no quorum, or
+    /// its disk is full. At last the node waits for a running call of the state machine, and for a
+    /// second for the checkpoints that are in progress or cheap.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -186,7 +186,7 @@ impl<S: ?Sized> Node<S> {
             match status.groups.iter().all(is_alone) {
                 _ if status.durability != Durability::Disk => None,
                 true => Some(LastCheckpoint::Required),
-                false => self.database.is_none().then_some(LastCheckpoint::IfQuick),
+                false => self.database.is_none().then_some(LastCheckpoint::WithQuorum),
             }
         });
         let report = close::close(

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate::NodeId;
 use quorate::state::Replicated;
-use quorate::testing::Cluster;
-use tokio::time::sleep;
+use quorate::testing::{Cluster, LinkFaults};
+use tokio::time::{sleep, timeout};
 
 use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields};
 use crate::cluster::{MINUTE, add, start};
@@ -71,6 +71,34 @@ async fn member_names_a_dropped_field_of_its_checkpoint_or_of_a_snapshot() {
     let new = cluster.join().await.unwrap();
     add(cluster.node(FIRST), cluster.node(new)).await;
     assert_eq!(Vec::from_iter(cluster.nodes().map(drops_fields)), [true, false, false, true]);
+}
+
+/// Closes a member while its peers need five seconds to answer, and starts it without a field.
+#[tokio::test(start_paused = true)]
+async fn member_of_a_slow_cluster_closes_with_the_checkpoint_that_shows_a_dropped_field() {
+    for (driver, size) in [("raft", 3), ("quorum", 4)] {
+        for id in (1..=size).map(NodeId::new) {
+            let mut cluster = before_edit::<Users<Renamed>>(driver, size).await;
+            let delay = Duration::from_millis(2500);
+            cluster.hub().set_faults(&LinkFaults::none().delay(delay..=delay)).unwrap();
+            cluster.node(id).close().await.unwrap();
+            let refusal = cluster.restart(id).await.expect_err(&format!("{driver}, {id}"));
+            assert!(refusal.to_string().contains("mail`"), "{driver}, {id}: {refusal}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_without_a_quorum_does_not_wait_for_its_checkpoint() {
+    // The validators that remain are a majority, but no quorum.
+    for (driver, size, crashed) in [("raft", 3, 2), ("quorum", 7, 3)] {
+        let mut cluster = before_edit::<Users>(driver, size).await;
+        for id in (2..2 + crashed).map(NodeId::new) {
+            cluster.crash(id).await;
+        }
+        let closed = timeout(Duration::from_secs(5), cluster.node(FIRST).close()).await;
+        closed.expect(driver).unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
