@@ -8,7 +8,7 @@
 //! ```
 
 mod builds;
-mod copy;
+pub(crate) mod copy;
 mod decision;
 mod drops;
 mod files;

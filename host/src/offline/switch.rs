@@ -36,7 +36,7 @@ use thiserror::Error;
 use crate::disk::damage::marker;
 use crate::disk::damage::opening::open_error;
 use crate::disk::databases::open_stopped;
-use crate::disk::edits::{Edits, Found, REAPPLIES};
+use crate::disk::edits::{Edits, Found, REAPPLIES, copy};
 use crate::disk::files::Purpose;
 use crate::disk::generated_key;
 use crate::disk::notes::Notes;
@@ -631,11 +631,7 @@ impl Backup {
     }
 
     fn fill(&self, directory: &DataDir, data_dir: &Path) -> io::Result<()> {
-        if self.is_complete {
-            return Ok(());
-        }
-        generated_key::copy(data_dir, directory.store(), &self.path)?;
-        directory.copy_to(&RealDisk::new(&self.path)).map(drop).map_err(io::Error::other)
+        if self.is_complete { Ok(()) } else { copy::fill((directory, data_dir), &self.path) }
     }
 
     /// Removes the backup after a failed switch. Ignores errors, since leftovers only waste space.

@@ -31,23 +31,26 @@ pub(super) fn make(
     if copy.try_exists()? {
         fs::remove_dir_all(copy)?;
     }
-    let (root, disk) = (directory.root(), RealDisk::new(copy));
+    let root = directory.root();
     let needed = directory.bytes().map_err(io::Error::other)?.saturating_add(kept_free);
     if let Some(free) = root.free_bytes().filter(|free| *free < needed) {
         let problem = format!("the disk needs {} MiB more", (needed - free).div_ceil(1 << 20));
         return Err(io::Error::new(io::ErrorKind::StorageFull, problem));
     }
-    let copied = || {
-        disk.create_dir_all("")?;
-        // With the records, the copy is guarded too, once it has taken the place of the directory.
-        for name in root.list("")?.iter().filter(|name| is_record(name)) {
-            replace_file(&disk, name, &fs::read(data_dir.join(name))?)?;
-        }
-        generated_key::copy(data_dir, directory.store(), copy)?;
-        directory.copy_to(&disk).map_err(io::Error::other)
-    };
-    copied().inspect_err(|_| drop(fs::remove_dir_all(copy)))?;
+    fill((directory, data_dir), copy).inspect_err(|_| drop(fs::remove_dir_all(copy)))?;
     root.sync_dir("")
+}
+
+/// Copies all that a node needs to start. With the records about edits, the `copy` is guarded too,
+/// once it has taken the place of the directory.
+pub(crate) fn fill((directory, data_dir): (&DataDir, &Path), copy: &Path) -> io::Result<()> {
+    let disk = RealDisk::new(copy);
+    disk.create_dir_all("")?;
+    for name in directory.root().list("")?.iter().filter(|name| is_record(name)) {
+        replace_file(&disk, name, &fs::read(data_dir.join(name))?)?;
+    }
+    generated_key::copy(data_dir, directory.store(), copy)?;
+    directory.copy_to(&disk).map(drop).map_err(io::Error::other)
 }
 
 /// Renames the copy of an earlier deployment. A directory that was put back can reach the same

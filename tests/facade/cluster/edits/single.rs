@@ -106,6 +106,9 @@ async fn consent_accepts_the_reported_difference_once_and_no_other() {
             node.close().await.unwrap();
             assert_eq!(named(data.1.path(), "data").len(), 1);
             assert_eq!(named(&data.0.node.data_dir, "data.before").len(), 1);
+            // The copy is guarded, too, once it has taken the place of the directory.
+            let copy = data.0.node.data_dir.join("data.before-switch-1");
+            assert!(copy.join("FIELDS_CHECKED").exists(), "{driver}");
         }
     }
 }
