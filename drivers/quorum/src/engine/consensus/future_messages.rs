@@ -73,8 +73,11 @@ impl FutureMessages {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use quorate_storage::Body;
+
     use super::*;
-    use crate::engine::testing::{first_of_four, key};
+    use crate::engine::testing::{first_of_four, header_after, key};
     use crate::tendermint::signed_vote_of;
 
     #[test]
@@ -90,5 +93,18 @@ mod tests {
         assert_eq!(senders, [2]);
         assert_eq!(buffer.take(3).len(), 1);
         assert!(!buffer.has(2) && buffer.has(4));
+    }
+
+    #[test]
+    fn oldest_batches_yield_to_the_bound_on_their_size() {
+        let (view, mut buffer) = (first_of_four(), FutureMessages::default());
+        let (header, body) =
+            (header_after(&view.mark), Body::Frames(vec![0; BATCH_BYTES_MAX].into()));
+        let block = Block { head: Bytes::new(), header, body };
+        for height in 1..=6 {
+            let vote = signed_vote_of((&view.chain, 0), (false, height, 0, None), 2, &key(2));
+            buffer.store(NodeId::new(2), vote.unwrap(), Some(block.clone()));
+        }
+        assert_eq!(Vec::from_iter((1..=6).filter(|it| buffer.has_batch(*it))), [3, 4, 5, 6]);
     }
 }
