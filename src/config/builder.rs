@@ -238,6 +238,7 @@ fn assignments(table: &toml::Table) -> Vec<String> {
     table.iter().map(|(key, value)| format!("{} = {}", quoted(key), literal(value))).collect()
 }
 
+/// Unlike the values that `config show` prints, this parses again, whatever the text contains.
 fn literal(value: &Value) -> String {
     match value {
         Value::String(text) => quoted(text),

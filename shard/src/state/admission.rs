@@ -3,13 +3,11 @@
 //! Only the node that receives a command runs these checks. Their results are not replicated, so
 //! they may differ between versions of the program.
 
-use std::collections::BTreeSet;
-
 use quorate_replicator::ShardKey;
 use quorate_replicator::frozen_text::NOT_ACTIVE;
 
 use super::catalog::{Definition, GroupTypes};
-use super::fields::{Fields, TRIALS_MAX, Without, is_blank};
+use super::fields::{Fields, TRIALS_MAX, Without, is_blank, places};
 use super::registry::{Registry, Type};
 use super::request::{check_protocol, check_received};
 use super::schema::Schema;
@@ -101,7 +99,7 @@ fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), St
     // Until they learn of another version, older members stop at a hidden field that is not blank.
     let is_mixed = catalog.is_mixed(own.name);
     let stopping = doubts.hidden.iter().filter(|[_, value]| !is_mixed && !is_blank(value));
-    let stopping: BTreeSet<_> = stopping.map(|[key, _]| key.bytes.as_ptr()).collect();
+    let stopping = places(&Vec::from_iter(stopping.map(|[key, _]| key)));
     // Older members ignore a new field, which is harmless if it has its default value. Where the
     // schema does not show the fields, a required field is harmless too: new fields must have a
     // default, so a required one is old.

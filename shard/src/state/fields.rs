@@ -158,7 +158,7 @@ pub(super) fn is_blank(value: &Outline<'_>) -> bool {
 }
 
 /// Identifies keys by where they are in their command.
-fn places(keys: &[Key<'_>]) -> BTreeSet<*const u8> {
+pub(super) fn places(keys: &[Key<'_>]) -> BTreeSet<*const u8> {
     keys.iter().map(|key| key.bytes.as_ptr()).collect()
 }
 
