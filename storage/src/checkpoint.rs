@@ -44,7 +44,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use backend::FileBackend;
 pub use error::CheckpointError;
-pub use file::{CHECKPOINT_DIR, CheckpointMode};
+pub use file::CheckpointMode;
 pub use meta::CheckpointMeta;
 pub use pin::Pin;
 pub use reader::PairReader;
@@ -56,7 +56,7 @@ pub use summary::{Summary, Tally};
 pub use tables::Changes;
 
 use crate::disk::{is_exhausted, lacks_descriptors, remove_if_exists};
-use crate::{Disk, Group, Index, OpenMode, Recovered};
+use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode, Recovered};
 use database::Database;
 use error::WRONG_PAIRS;
 use file::{

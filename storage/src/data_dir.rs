@@ -43,12 +43,13 @@ pub use scrubber::{Findings, Scrubber};
 
 use crate::disk::{Fence, Fenced, Retrying, SubdirDisk, list_if_exists};
 use crate::inventory::{GUARD_DIR, Inventory};
+use crate::layout::{SEGMENT_PREFIX, SWITCHED};
 use crate::set_aside::SetAside;
 use crate::{
     CHECKPOINT_DIR, Disk, Group, Index, LOG_DIR, Log, LogConfig, LogMode, Opening, Recovered,
 };
 use error::disk_error;
-use files::{SWITCHED, data_path};
+use files::data_path;
 use manifest::{
     MANIFEST, Manifest, is_driver_name, is_machine_name, read_manifest, write_manifest,
 };
@@ -380,5 +381,5 @@ fn check_empty(disk: &dyn Disk, names: &[String]) -> Result<(), DataDirError> {
 
 fn has_log(disk: &dyn Disk) -> Result<bool, DataDirError> {
     let names = list_if_exists(disk, LOG_DIR).map_err(disk_error("list it"))?;
-    Ok(names.iter().any(|name| name.starts_with("segment-")))
+    Ok(names.iter().any(|name| name.starts_with(SEGMENT_PREFIX)))
 }

@@ -21,6 +21,7 @@ mod deprecated;
 mod disk;
 mod hash;
 mod inventory;
+mod layout;
 mod log;
 mod record;
 mod replace;
@@ -30,8 +31,8 @@ mod shell;
 #[doc(hidden)]
 pub use checkpoint::FileBackend;
 pub use checkpoint::{
-    CHECKPOINT_DIR, Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointSpace,
-    CheckpointStore, CheckpointWrite, PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
+    Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointSpace, CheckpointStore,
+    CheckpointWrite, PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
 };
 pub use data_dir::{
     DamagedCheckpoint, DataDir, DataDirError, DataMode, EmptyDir, Examination, Findings, Hex,
@@ -43,11 +44,12 @@ pub use disk::{Fault, Keep, SimDisk, is_power_cut};
 #[doc(hidden)]
 pub use hash::hash_joined;
 pub use inventory::Inventory;
+pub use layout::{CHECKPOINT_DIR, LOG_DIR};
 #[doc(hidden)]
 pub use log::fuzzing;
 pub use log::{
-    Health, LOG_DIR, Log, LogConfig, LogError, LogFeed, LogLimit, LogMode, LogQueue, LogReader,
-    LogSpace, LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare, StallDetector,
+    Health, Log, LogConfig, LogError, LogFeed, LogLimit, LogMode, LogQueue, LogReader, LogSpace,
+    LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare, StallDetector,
 };
 pub use record::{Body, Entry, Group, Index, Record, Recovered, Seq, Tag};
 #[doc(hidden)]

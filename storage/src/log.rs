@@ -51,7 +51,6 @@ pub use config::LogConfig;
 pub(crate) use coverage::LogCoverage;
 pub use error::LogError;
 pub use opening::{LogMode, Opening};
-pub use paths::LOG_DIR;
 pub use queue::{LogFeed, LogQueue};
 pub use reader::LogReader;
 pub(crate) use salvage::ExaminedLog;
@@ -61,7 +60,7 @@ pub use stall::StallDetector;
 pub use thread::{LogThread, OnDurable, OnFlush};
 pub use usage::{LogLimit, LogUsage, SegmentShare};
 
-use crate::{Disk, DiskFile, Group, Index, OpenMode, Record, Recovered, Seq};
+use crate::{Disk, DiskFile, Group, Index, LOG_DIR, OpenMode, Record, Recovered, Seq};
 use format::{
     BLOCK_HEADER, BlockBuilder, BlockHeader, BlockKind, Item, Loc, SECTOR, SegmentHeader,
     record_bytes, seed,

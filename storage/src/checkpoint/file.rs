@@ -13,10 +13,8 @@ use super::page_sums::PageSums;
 use super::summary::Summary;
 use super::tables::{META, META_KEY, create_tables};
 use crate::disk::{Fence, open_if_exists, remove_if_exists};
+use crate::layout::{CHECKPOINT_DIR, CHECKPOINT_SUFFIX};
 use crate::{Disk, DiskFile, Group, OpenMode};
-
-/// The directory that holds the checkpoints.
-pub const CHECKPOINT_DIR: &str = "checkpoint";
 
 /// The progress that a repair by redb reports once all checksums have matched.
 const PROGRESS_AFTER_CHECKSUMS: f64 = 0.6;
@@ -40,8 +38,8 @@ pub(super) struct Paths {
 
 impl Paths {
     pub(super) fn new(group: Group) -> Self {
-        let path = |suffix: &str| format!("{CHECKPOINT_DIR}/g{}.{suffix}", group.number());
-        Self { file: path("redb"), new: path("new"), stage: path("stage") }
+        let path = |suffix: &str| format!("{CHECKPOINT_DIR}/g{}{suffix}", group.number());
+        Self { file: path(CHECKPOINT_SUFFIX), new: path(".new"), stage: path(".stage") }
     }
 }
 

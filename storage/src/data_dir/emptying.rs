@@ -7,10 +7,11 @@
 use std::io;
 
 use super::error::{DataDirError, disk_error};
-use super::files::{SWITCHED, is_spare};
+use super::files::is_spare;
 use super::manifest::{MANIFEST, read_manifest};
 use super::{DATABASE_DIR, DataDir, lock, room};
 use crate::inventory::{INVENTORY_DIR, is_small_file};
+use crate::layout::SWITCHED;
 use crate::{CHECKPOINT_DIR, Disk, LOG_DIR, set_aside};
 
 /// Stored; must not change.

@@ -5,13 +5,8 @@ use std::io;
 
 use crate::disk::{list_if_exists, read_sectors};
 use crate::inventory::{GUARD_DIR, GUARD_SUBDIR, INVENTORY_DIR, is_small_file};
+use crate::layout::{CHECKPOINT_SUFFIX, SEGMENT_PREFIX, SWITCHED};
 use crate::{CHECKPOINT_DIR, Disk, LOG_DIR, OpenMode, set_aside};
-
-/// The name prefix of the directories that driver switches create. Stored; must not change.
-pub(super) const SWITCHED: &str = "switched-";
-
-/// The file name suffix of checkpoints.
-const CHECKPOINT_SUFFIX: &str = ".redb";
 
 /// The chunk size for copying. All-zero chunks of a checkpoint become holes in the copy.
 const COPY_BYTES: usize = 1 << 20;
@@ -132,7 +127,7 @@ pub(super) fn remove_data(disk: &dyn Disk, switched: u32) -> io::Result<()> {
         let dir = in_data(&data, dir);
         for name in list_if_exists(disk, &dir)? {
             // Leave unrelated files alone.
-            if ["segment-", "spare-", "g"].iter().any(|ours| name.starts_with(ours)) {
+            if [SEGMENT_PREFIX, "spare-", "g"].iter().any(|ours| name.starts_with(ours)) {
                 disk.remove(&format!("{dir}/{name}"))?;
             }
         }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{Disk, DiskFile, OpenMode, is_device_error};
+use crate::layout::{CHECKPOINT_DIR, CHECKPOINT_SUFFIX, LOG_DIR, SEGMENT_PREFIX, SWITCHED};
 
 /// A file system may keep a file up to this size in its metadata, which it caches whatever we ask.
 const INLINE_BYTES_MAX: u64 = 4096;
@@ -64,12 +65,13 @@ impl Retrying {
     /// Reads the start of a segment or a checkpoint, which is never a hole.
     fn reaches_device(&self) -> bool {
         let list = |dir: &str| self.0.list(dir).unwrap_or_default();
-        let switched = list("").into_iter().filter(|name| name.starts_with("switched-"));
+        let switched = list("").into_iter().filter(|name| name.starts_with(SWITCHED));
         let parents = switched.map(|name| name + "/").chain([String::new()]);
-        let mut dirs = parents.flat_map(|it| ["log", "checkpoint"].map(|dir| it.clone() + dir));
+        let mut dirs = parents.flat_map(|it| [LOG_DIR, CHECKPOINT_DIR].map(|dir| it.clone() + dir));
         dirs.any(|dir| {
             let names = list(&dir).into_iter();
-            let written = names.filter(|it| it.starts_with("segment-") || it.ends_with(".redb"));
+            let written = names
+                .filter(|it| it.starts_with(SEGMENT_PREFIX) || it.ends_with(CHECKPOINT_SUFFIX));
             written.take(CONTROL_FILES_MAX).any(|name| self.reads(&format!("{dir}/{name}")))
         })
     }

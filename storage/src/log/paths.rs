@@ -1,10 +1,9 @@
 //! The paths of segments and spares. They are stored and must not change.
 
-/// The directory that holds the segments.
-pub const LOG_DIR: &str = "log";
+use crate::layout::{LOG_DIR, SEGMENT_PREFIX};
 
 pub(super) fn segment_name(segment: u32) -> String {
-    format!("{LOG_DIR}/segment-{segment:010}")
+    format!("{LOG_DIR}/{SEGMENT_PREFIX}{segment:010}")
 }
 
 pub(super) fn spare_name(number: u64) -> String {

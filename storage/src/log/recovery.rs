@@ -22,9 +22,10 @@ use super::format::{
     Records, SECTOR, SEGMENT_BYTES_MAX, SegmentHeader, VERSION, check_runs, run_len, seed,
 };
 use super::group_log::{GAP_MAX, GroupLog};
-use super::paths::{LOG_DIR, segment_name};
+use super::paths::segment_name;
 use super::{LogConfig, LogError, LogMode, Opening};
 use crate::disk::list_if_exists;
+use crate::layout::{LOG_DIR, SEGMENT_PREFIX};
 use crate::{Disk, DiskFile, Entry, Group, Index, OpenMode, Record, Recovered, Tag};
 
 /// The result of recovery.
@@ -177,7 +178,7 @@ impl Names {
         let mut sorted = Self::default();
         for name in names {
             let path = format!("{LOG_DIR}/{name}");
-            if let Some(number) = name.strip_prefix("segment-").and_then(|n| n.parse().ok()) {
+            if let Some(number) = name.strip_prefix(SEGMENT_PREFIX).and_then(|n| n.parse().ok()) {
                 // Accept only the canonical name, so that no two files share a number.
                 if path == segment_name(number) && number > 0 {
                     sorted.segments.push(number);

@@ -11,10 +11,11 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::paths::{LOG_DIR, spare_name, temporary_name};
+use super::paths::{spare_name, temporary_name};
 use super::shared::Shared;
 use super::{LogConfig, LogError, LogLimit, LogUsage};
 use crate::disk::{is_exhausted, lacks_descriptors, open_if_exists, remove_if_exists};
+use crate::layout::LOG_DIR;
 use crate::{Disk, DiskFile, OpenMode};
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
