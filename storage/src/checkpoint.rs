@@ -280,7 +280,10 @@ impl CheckpointStore {
                     settled => settled?,
                 }
             }
-            Err(CheckpointError::NoRoom { .. }) => self.reopen()?,
+            Err(CheckpointError::NoRoom { .. }) => {
+                self.reopen()?;
+                self.measure_unwritten(&changes);
+            }
             Ok(false) | Err(_) => {}
         }
         self.measure_after_write();

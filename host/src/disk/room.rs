@@ -177,7 +177,8 @@ impl Room {
             let file = self.stores[group].upgrade().map(|it| it.space()).unwrap_or_default();
             let mut demand = Demand { core, file, needs_log: needs_log.contains(&group) };
             if self.has_databases {
-                (demand.file.tree_bytes, demand.core.growth_bytes) = (0, 0);
+                (demand.file.tree_bytes, demand.file.unwritten_bytes) = (0, 0);
+                demand.core.growth_bytes = 0;
             }
             demand
         };

@@ -125,22 +125,40 @@ fn full_node_keeps_its_locks_and_recovers_by_deletes() {
 
 #[test]
 fn deletes_replace_a_checkpoint_that_no_longer_fits() {
+    deletes_help_after_the_volume_has_shrunk(false);
+}
+
+#[test]
+fn deletes_of_stored_keys_need_no_free_block() {
+    deletes_help_after_the_volume_has_shrunk(true);
+}
+
+fn deletes_help_after_the_volume_has_shrunk(has_checkpoint: bool) {
     let cluster = Cluster::new(1, "raft").with_patient_client();
     let data = cluster.node_toml(1).with_file_name("data");
-    let Some(_disk) = Mount::new(data.clone(), "size=300m") else {
+    let Some(disk) = Mount::new(data.clone(), "size=300m") else {
         return quorate_conformance::skip("this process may not mount a file system");
     };
-    let nodes = cluster.serve_all();
+    let mut nodes = cluster.serve_all();
     let text = "x".repeat(100_000);
     let line = |key| format!(r#"{{"org":"o","ns":"n","op":"put","key":"{key}","text":"{text}"}}"#);
     let lines: String = (0..100).map(|key| line(key) + "\n").collect();
     cluster.ok(&["import", cluster.place.write("large.ndjson", &lines).to_str().unwrap()]);
     cluster.ok(&["kv", "put", "app/a", "kept", "value"]);
+    if has_checkpoint {
+        cluster.close(nodes);
+        nodes = cluster.serve_all();
+    }
 
+    // Unlike another file, this takes the room at once, before a checkpoint can.
+    let files = || std::fs::read_dir(data.join("log")).unwrap().map(|it| it.unwrap().path());
+    wait_until(|| files().filter(|it| it.extension().is_none()).count() >= 3);
     let volume = rustix::fs::statvfs(&data).unwrap();
-    let other = vec![0; (volume.f_bavail * volume.f_frsize) as usize - (4 << 20)];
-    // The log may take its last spare meanwhile, which only leaves less.
-    let _ = std::fs::write(data.join("other"), other);
+    let used = (volume.f_blocks - volume.f_bfree) * volume.f_frsize;
+    disk.remount(&format!("size={}", used + (4 << 20)));
+    if has_checkpoint {
+        std::fs::write(data.join("other"), vec![0; 100 << 20]).unwrap_err();
+    }
     wait_until(|| cluster.run(&["status"]).out.contains("MiB more on its disk"));
     cluster.ok(&["kv", "del", "o/n", "--prefix", ""]);
     wait_until(|| cluster.run(&["--within", "2s", "kv", "put", "app/a", "key", "value"]).code == 0);

@@ -5,15 +5,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{MutexGuard, PoisonError, TryLockError};
 
 use super::space::{CheckpointSpace, Measured};
-use super::{CheckpointError, CheckpointStore};
+use super::tables::{HOST, MACHINE, growth_of};
+use super::{CheckpointError, CheckpointStore, SortedChanges};
 use crate::OpenMode;
 
 impl CheckpointStore {
     /// Returns the last known size of the file. It does not use the disk.
     pub fn space(&self) -> CheckpointSpace {
-        let Measured { file_bytes, tree_bytes, .. } = *self.measured();
+        let Measured { file_bytes, tree_bytes, unwritten_bytes, .. } = *self.measured();
         let is_disk_full = self.first_error.is_disk_full.load(Relaxed);
-        CheckpointSpace { file_bytes, tree_bytes, is_pinned: self.pins.any(), is_disk_full }
+        let unwritten_bytes = if is_disk_full { unwritten_bytes } else { 0 };
+        let is_pinned = self.pins.any();
+        CheckpointSpace { file_bytes, tree_bytes, is_pinned, is_disk_full, unwritten_bytes }
     }
 
     /// Like [`space`](Self::space), but first measures a file that is being written. A new file
@@ -60,6 +63,15 @@ impl CheckpointStore {
         self.measured().is_stale = true;
     }
 
+    /// Records the growth of a write that has met a full disk. The last figure stays if the file
+    /// cannot be read now.
+    pub(super) fn measure_unwritten(&self, [(_, machine), (_, host)]: &SortedChanges<'_>) {
+        let Some(database) = self.current().database.clone() else { return };
+        if let Ok(bytes) = growth_of(&database, [(MACHINE, machine), (HOST, host)]) {
+            self.measured().unwritten_bytes = bytes;
+        }
+    }
+
     pub(super) fn record_growth(&self, bytes: i64) {
         self.measured().grown_bytes += bytes;
     }
@@ -102,6 +114,15 @@ mod tests {
 
     /// Writes these keys, and counts the pages.
     fn write(store: &CheckpointStore, keys: impl Iterator<Item = u64>, value_bytes: usize) {
+        try_write(store, keys, value_bytes).unwrap();
+        store.count_pages().unwrap();
+    }
+
+    fn try_write(
+        store: &CheckpointStore,
+        keys: impl Iterator<Item = u64>,
+        value_bytes: usize,
+    ) -> Result<(), CheckpointError> {
         let value = Bytes::from(vec![7; value_bytes]);
         let pair = |key: u64| (Bytes::copy_from_slice(&key.to_be_bytes()), Some(value.clone()));
         let index = store.latest().map_or(1, |it| it.index + 1);
@@ -114,8 +135,30 @@ mod tests {
             log_watermark: 0,
         };
         let (machine_pairs, host_pairs) = (keys.map(pair).collect(), Vec::new());
-        store.write(CheckpointWrite { meta, machine_pairs, host_pairs }).unwrap();
-        store.count_pages().unwrap();
+        store.write(CheckpointWrite { meta, machine_pairs, host_pairs })
+    }
+
+    #[test]
+    fn write_that_does_not_fit_names_the_room_that_lets_it_through() {
+        let cases = [0, 1000].into_iter().flat_map(|old| [(old, 0), (old, 500), (old, 1000)]);
+        for ((old_keys, first), rewrites) in cases.flat_map(|it| [(it, false), (it, true)]) {
+            let case = format!("{old_keys} keys, then from {first}, rewrites: {rewrites}");
+            let (disk, keys) = (SimDisk::new(1), first..first + 1000);
+            let store = open(&disk);
+            store.allow_rewrites(rewrites);
+            if old_keys > 0 {
+                write(&store, 0..old_keys, 100);
+            }
+            disk.set_capacity(Some(disk.used() + (2 << 20)));
+            let failed = try_write(&store, keys.clone(), 9000);
+            assert!(matches!(failed, Err(CheckpointError::NoRoom { .. })), "{case}");
+
+            let (space, replaced) = (store.space(), old_keys.saturating_sub(first));
+            assert_eq!(space.unwritten_bytes, 1000 * 9008 - replaced * 108, "{case}");
+            disk.set_capacity(Some(space.peak_bytes(space.unwritten_bytes)));
+            write(&store, keys, 9000);
+            assert_eq!(store.space().unwritten_bytes, 0, "{case}");
+        }
     }
 
     /// An import leaves full pages, which later keys split.

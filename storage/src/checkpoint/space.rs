@@ -16,6 +16,8 @@ pub struct CheckpointSpace {
     pub is_pinned: bool,
     /// Whether the last write has failed for lack of space.
     pub is_disk_full: bool,
+    /// By how much that write would have enlarged the pairs.
+    pub unwritten_bytes: u64,
 }
 
 impl CheckpointSpace {
@@ -51,6 +53,8 @@ pub(super) struct Measured {
     pub(super) tree_bytes: u64,
     /// By how much the pairs have grown since `tree_bytes` was counted.
     pub(super) grown_bytes: i64,
+    /// By how much the last write that met a full disk would have enlarged them.
+    pub(super) unwritten_bytes: u64,
     /// Whether a checkpoint was written since `tree_bytes` was counted.
     pub(super) is_stale: bool,
 }

@@ -3,7 +3,9 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use redb::{Durability, ReadableTable as _, TableDefinition, WriteTransaction};
+use redb::{
+    Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,
+};
 
 use super::meta::{CheckpointMeta, encode_meta};
 use super::order::Change;
@@ -54,6 +56,21 @@ impl Resized {
         self.net_bytes += new as i64 - old as i64;
         self.freed_bytes += old.saturating_sub(new) as u64;
     }
+}
+
+/// Returns by how much the changes would enlarge the pairs of their tables.
+pub(super) fn growth_of(
+    database: &redb::Database,
+    tables: [(Pairs, &[&Change]); 2],
+) -> Result<u64, redb::Error> {
+    let (transaction, mut resized) = (database.begin_read()?, Resized::default());
+    for (table, changes) in tables {
+        let table = transaction.open_table(table)?;
+        for (key, new) in changes {
+            resized.record(key, table.get(&key[..])?.as_ref().map(|it| it.value()), new.as_deref());
+        }
+    }
+    Ok(resized.net_bytes.try_into().unwrap_or(0))
 }
 
 /// Applies changes with rising keys, and updates `tally` and `resized`.

@@ -65,12 +65,17 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
+    /// A core can only guess how much the values of types have grown. A failed write shows it.
+    fn growth(&self) -> u64 {
+        self.core.growth_bytes.max(self.file.unwritten_bytes)
+    }
+
     fn peak(&self) -> u64 {
-        self.file.peak_bytes(self.core.growth_bytes)
+        self.file.peak_bytes(self.growth())
     }
 
     fn pinned_gain(&self) -> u64 {
-        let gain = self.file.pinned_peak_bytes(self.core.growth_bytes) - self.peak();
+        let gain = self.file.pinned_peak_bytes(self.growth()) - self.peak();
         if self.file.is_pinned { gain } else { 0 }
     }
 }
@@ -252,6 +257,8 @@ struct Budget<'a> {
     is_roomy: bool,
     /// Whether a checkpoint has met a full disk.
     is_stuck: bool,
+    /// Whether the state of such a group is smaller than its stored checkpoint.
+    has_shrunk: bool,
 }
 
 impl<'a> Budget<'a> {
@@ -274,6 +281,7 @@ impl<'a> Budget<'a> {
             is_roomy,
             // With much free space, the cause is a limit on the size of a file, and no trim helps.
             is_stuck: !is_roomy && demands.iter().any(|demand| demand.file.is_disk_full),
+            has_shrunk: demands.iter().any(|it| it.file.is_disk_full && it.core.has_shrunk),
         }
     }
 
@@ -292,8 +300,9 @@ impl<'a> Budget<'a> {
             limit.files_max = (room / segment_bytes).max(spares + 1);
             limit.spares_max = spares + if self.volume.snapshot_lacks == 0 { surplus } else { 0 };
         }
-        // A failed checkpoint has taken the last free block, and even a tiny one needs a few.
-        if self.is_stuck && self.reserve() <= segment_bytes / 2 {
+        // Even a tiny checkpoint needs a few free blocks. So does one of deletes, although the
+        // reserve is still that of the old state.
+        if self.is_stuck && (self.reserve() <= segment_bytes / 2 || self.has_shrunk) {
             (limit.needs_a_spare, limit.files_max) = (true, limit.files_max.min(log.segments + 1));
         }
         limit

@@ -107,6 +107,32 @@ fn demands_yield_in_their_order() {
 }
 
 #[test]
+fn failed_checkpoint_raises_the_missing_space_to_what_it_needs() {
+    for growth in [MIB, 100 * MIB, 10_000 * MIB] {
+        let node = Node::new(3, 1, 0)
+            .with(|_, it| (it.file.is_disk_full, it.file.unwritten_bytes) = (true, growth));
+        let enlarged = node.volume.capacity.unwrap() + node.decide().space.missing_bytes;
+        assert!(
+            enlarged >= node.demand.file.peak_bytes(growth) + node.volume.log.bytes,
+            "{growth}"
+        );
+    }
+}
+
+#[test]
+fn only_a_failed_checkpoint_that_frees_space_or_takes_little_gets_a_spare() {
+    let gets_a_spare = |is_disk_full, has_shrunk, tree_mib| {
+        let node = Node::new(3, 1, 0).with(|volume, it| {
+            (it.file.is_disk_full, it.core.has_shrunk) = (is_disk_full, has_shrunk);
+            (it.file.tree_bytes, volume.capacity) = (tree_mib * MIB, Some(100 * MIB + 3 * SEGMENT));
+        });
+        node.decide().limit.needs_a_spare
+    };
+    assert!(gets_a_spare(true, true, 100) && gets_a_spare(true, false, 1));
+    assert!(!gets_a_spare(true, false, 100) && !gets_a_spare(false, true, 100));
+}
+
+#[test]
 fn pin_stays_while_the_pages_that_it_holds_fit() {
     let revokes = |node: Node, file_mib| {
         let pinned =
