@@ -64,7 +64,10 @@ pub(crate) async fn close(
         Some(LastCheckpoint::Required) => replicator.checkpoint(CHECKPOINT_TIMEOUT).await,
         Some(LastCheckpoint::WithQuorum) => {
             if let Err(error) = checkpoint_with_quorum(replicator, transport).await {
-                tracing::warn!("the node closes without a last checkpoint: {error}");
+                tracing::warn!(
+                    "the node closes without a last checkpoint, so its next start may not notice \
+                     a dropped field: {error}"
+                );
             }
             Ok(())
         }
@@ -106,6 +109,7 @@ async fn checkpoint_with_quorum(
         if !may_finish || left.is_zero() {
             return stored;
         }
+        tracing::warn!("the node waits up to {left:?} more for its last checkpoint");
         within = left.min(2 * within);
     }
 }
