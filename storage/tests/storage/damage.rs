@@ -349,6 +349,7 @@ fn small_files_do_not_show_that_the_device_works() {
         (0..bytes.len() as u64).step_by(512).for_each(|offset| disk.lose_sector(path, offset));
     }
     let error = mend(&disk, true).unwrap_err();
+    assert!(error.damage().is_none(), "{error}");
     assert!(error.to_string().contains("other files are unreadable too"), "{error}");
 }
 
