@@ -235,8 +235,8 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 
     /// Fixes the state of all groups at one instant, and returns it for a backup.
     ///
-    /// `within` limits the wait for a fresh state, but not the reads from the source. The source
-    /// must be used in a tokio runtime.
+    /// `within` limits each wait, such as that for a fresh state or for a group that is starting,
+    /// but not the reads from the source. The source must be used in a tokio runtime.
     ///
     /// # Errors
     ///

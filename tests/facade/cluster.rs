@@ -1,6 +1,7 @@
 //! Embedded Raft clusters in paused time, as applications test them with `quorate::testing`.
 
 mod access;
+mod backups;
 mod cancelled;
 mod close;
 mod conformance;

@@ -24,6 +24,11 @@ impl<C: Responders> HostCore<C> {
         })
     }
 
+    /// Returns whether [`cut`](Self::cut) fails for a reason that can pass without an operator.
+    pub fn delays_cut(&self) -> bool {
+        self.integrity.backup_delay(&self.log).is_some()
+    }
+
     /// Sets whether the log stays when a checkpoint is stored. Low disk space overrides this.
     pub fn hold_log(&mut self, is_held: bool) {
         self.checkpoints.schedule.hold(is_held.then(|| self.log.first()));

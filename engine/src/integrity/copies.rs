@@ -29,18 +29,30 @@ impl Integrity {
         let group = self.group;
         let problem = if let Some(refusal) = self.refusal() {
             format!("{group}: {}", refusal.read_error())
-        } else if log.is_installing() || self.condition.awaits_snapshot() || !log.is_readable() {
-            format!("{group} is starting or installing a snapshot; try again")
         } else if let Some(cause) = self.gate.rejection() {
             // A restore would fail in the same way, and such backups would displace the good ones.
             format!("{group} has no backups until it stores a checkpoint: {cause}")
-        } else if self.skip_in_log(log).is_some() || self.condition.dispute().is_some() {
-            // The log does not say that a step was skipped, so a restore would run it.
-            format!("{group} is settling a panic or a difference; try again")
+        } else if let Some(activity) = self.backup_delay(log) {
+            format!("{group} is {activity}; try again")
         } else {
             return Ok(());
         };
         Err(BackupSourceError::new(problem))
+    }
+
+    /// Returns the activity whose end a backup should wait for. Waiting does not help a replica
+    /// that refuses calls or checkpoints.
+    pub(crate) fn backup_delay(&self, log: &LogProgress) -> Option<&'static str> {
+        if self.refusal().is_some() || self.gate.rejection().is_some() {
+            None
+        } else if log.is_installing() || self.condition.awaits_snapshot() || !log.is_readable() {
+            Some("starting or installing a snapshot")
+        } else if self.skip_in_log(log).is_some() || self.condition.dispute().is_some() {
+            // The log does not say that a step was skipped, so a restore would run it.
+            Some("settling a panic or a difference")
+        } else {
+            None
+        }
     }
 
     #[inline]

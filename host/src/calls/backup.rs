@@ -11,21 +11,20 @@ use async_trait::async_trait;
 use quorate_engine::{BackupReader, Cut, holds_export};
 use quorate_replicator::{
     BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError, Clock,
-    ClusterId, Consistency, NodeId, ReadError, Router,
+    ClusterId, Consistency, NodeId, ReadError, Router, ShardKey,
 };
 use quorate_storage::{CheckpointStore, Identity, LogReader, Pin};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 
-use crate::threads::command::{Command, ForGroup};
+use crate::threads::command::{Command, CutAnswer, ForGroup, NoCut};
 use crate::threads::inbox::NotQueued;
 use crate::threads::shared::Shared;
 
 /// Each backup keeps disk space in use. Two allow a manual one beside a scheduled one.
 const BACKUPS_MAX: usize = 2;
 
-/// How often, and at which interval, a backup looks for an instant without a torn move.
-const CUTS_MAX: u32 = 100;
+/// The interval at which a backup looks for an instant at which it can cut.
 const CUT_PAUSE: Duration = Duration::from_millis(20);
 
 /// How many exports a backup requests if checkpoints replace them before it can pin one.
@@ -64,14 +63,16 @@ impl Backups {
     pub(crate) async fn begin(
         &self,
         BackupRequest { consistency, previous }: &BackupRequest,
+        within: Duration,
     ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
             BackupSourceError::new(format!("{BACKUPS_MAX} backups are running; wait for them"))
         })?;
-        let hold = LogHold::new(&self.shared);
-        let mut pins = self.pins().await?.into_iter();
-        let mut reader = BackupReader::new(self.log.clone());
-        let cuts = self.cut_between_moves(*consistency).await?;
+        let Fixed { hold, pins, cuts, torn } = self.fix_within(*consistency, within).await?;
+        if let Some(shard) = torn {
+            tracing::warn!("the backup may lack {shard}, whose move this node has not finished");
+        }
+        let (mut pins, mut reader) = (pins.into_iter(), BackupReader::new(self.log.clone()));
         // Rounded up, so that the time follows every batch of the cut.
         let time = self.clock.calendar() + Duration::from_millis(1);
         let mut origin = BackupOrigin::new(cuts[0].timeline, time.into());
@@ -91,6 +92,36 @@ impl Backups {
             hold: Some(hold),
             _permit: permit,
         }))
+    }
+
+    /// Repeats [`fix`](Self::fix) until it has been delayed for `within`.
+    async fn fix_within(
+        &self,
+        level: Consistency,
+        within: Duration,
+    ) -> Result<Fixed, BackupSourceError> {
+        let mut delayed_since = None;
+        loop {
+            let delay = match self.fix(level).await {
+                Ok(fixed) => return Ok(fixed),
+                Err(NoCut::Delayed(error)) => error,
+                Err(NoCut::Refused(error)) => return Err(error),
+            };
+            let now = self.clock.now();
+            if now.saturating_sub(*delayed_since.get_or_insert(now)) >= within {
+                return Err(delay);
+            }
+            tokio::time::sleep(CUT_PAUSE).await;
+        }
+    }
+
+    async fn fix(&self, level: Consistency) -> Result<Fixed, NoCut> {
+        // A snapshot or a skipped step would outdate the pins, so none may be under way.
+        self.cut(level).await?;
+        let hold = LogHold::new(&self.shared);
+        let pins = self.pins().await.map_err(NoCut::Refused)?;
+        let (cuts, torn) = self.cut(level).await?;
+        Ok(Fixed { hold, pins, cuts, torn })
     }
 
     /// Pins the whole state of each group that has a checkpoint.
@@ -127,27 +158,18 @@ impl Backups {
         Err(BackupSourceError::new(problem))
     }
 
-    /// Cuts when the groups agree on where each namespace is. They apply the steps of a move
-    /// independently, so a namespace can briefly be in two groups of a node, or in none.
-    async fn cut_between_moves(&self, level: Consistency) -> Result<Vec<Cut>, BackupSourceError> {
-        let mut attempts = 0;
-        loop {
-            let (cuts, torn) =
-                self.request(|responder| Command::Cut(self.router.clone(), responder)).await??;
-            let Some(shard) = torn else { return Ok(cuts) };
-            if level == Consistency::Local {
-                // The node may be the last of its cluster, and will then never catch up.
-                tracing::warn!(
-                    "the backup may lack {shard}, whose move this node has not finished"
-                );
-                return Ok(cuts);
-            }
-            attempts += 1;
-            if attempts == CUTS_MAX {
+    /// Cuts if the groups agree on where each namespace is. They apply a move independently, so a
+    /// namespace can briefly be in two groups of a node, or in none.
+    async fn cut(&self, level: Consistency) -> CutAnswer {
+        let cut = |responder| Command::Cut(self.router.clone(), responder);
+        match self.request(cut).await.map_err(NoCut::Refused)?? {
+            // A local backup does not wait: the node may be the last of its cluster, and will then
+            // never catch up.
+            (_, Some(shard)) if level != Consistency::Local => {
                 let problem = format!("this node lags behind the move of {shard}; try again");
-                return Err(BackupSourceError::new(problem));
+                Err(NoCut::Delayed(BackupSourceError::new(problem)))
             }
-            tokio::time::sleep(CUT_PAUSE).await;
+            cuts => Ok(cuts),
         }
     }
 
@@ -171,6 +193,15 @@ fn pin(store: &Weak<CheckpointStore>) -> Result<Option<Pin>, BackupSourceError> 
 
 fn closed() -> BackupSourceError {
     BackupSourceError::new(ReadError::Closed)
+}
+
+/// The state of all groups at one instant.
+struct Fixed {
+    hold: LogHold,
+    pins: Vec<Option<Pin>>,
+    cuts: Vec<Cut>,
+    /// A namespace whose move is torn at that instant.
+    torn: Option<ShardKey>,
 }
 
 /// Keeps checkpoints from trimming the log, until it is dropped.

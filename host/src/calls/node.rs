@@ -308,7 +308,7 @@ impl Replicator for HostNode {
             let passed = self.read_barrier(&shard, request.consistency, left).await;
             passed.map_err(BackupSourceError::new)?;
         }
-        let source = self.backups.begin(&request).await?;
+        let source = self.backups.begin(&request, within).await?;
         // A backup with local consistency skips the confirmation, so that it works without a
         // majority.
         for group in (0..self.groups as usize).filter(|_| request.consistency != Consistency::Local)

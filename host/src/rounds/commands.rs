@@ -12,7 +12,7 @@ use crate::peers::snapshots::SnapshotReport;
 use crate::rounds::group_slot::GroupSlot;
 use crate::rounds::peer_reports::Report;
 use crate::rounds::spreads::Groups;
-use crate::threads::command::{Command, ForGroup};
+use crate::threads::command::{Command, ForGroup, NoCut};
 
 impl Rounds {
     /// Stops a group that has just restored a snapshot which this program must not use.
@@ -85,7 +85,12 @@ impl Rounds {
             }
             Command::Cut(router, responder) => {
                 self.prepare_log_read();
-                let cuts: Result<_, _> = self.groups.iter().map(|it| it.core.cut(now)).collect();
+                let cuts = self.groups.iter().map(|slot| {
+                    let no_cut =
+                        if slot.core.delays_cut() { NoCut::Delayed } else { NoCut::Refused };
+                    slot.core.cut(now).map_err(no_cut)
+                });
+                let cuts: Result<_, _> = cuts.collect();
                 let torn = router.and_then(|router| router.torn_move());
                 // A send fails only if the caller has stopped waiting.
                 let _ = responder.send(cuts.map(|cuts| (cuts, torn)));

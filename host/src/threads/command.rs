@@ -123,4 +123,12 @@ pub(crate) struct SpreadPart {
 }
 
 /// The cut of each group, and a namespace whose [move is torn](Router::torn_move) at that instant.
-pub(crate) type CutAnswer = Result<(Vec<Cut>, Option<ShardKey>), BackupSourceError>;
+pub(crate) type CutAnswer = Result<(Vec<Cut>, Option<ShardKey>), NoCut>;
+
+/// Why a node gives no cut.
+#[derive(Debug)]
+pub(crate) enum NoCut {
+    /// The reason can pass without an operator.
+    Delayed(BackupSourceError),
+    Refused(BackupSourceError),
+}

@@ -19,6 +19,7 @@ mod suite;
 #[path = "../support/volume.rs"]
 mod volume;
 
+mod backups;
 mod checkpoints;
 mod conformance;
 mod evidence;
