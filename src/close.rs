@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_lock::Locks;
 use quorate_replicator::{
     AdminError, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Replicator,
-    Role, Transport, Voting, join_unordered,
+    Role, Transport, join_unordered,
 };
 
 /// Total timeout for closing locks and for the transfers. A healthy cluster needs only a few round
@@ -99,13 +99,9 @@ async fn checkpoint_with_quorum(
         let is_up = |node| {
             node == status.node || peers.iter().any(|it| it.contains(&(node, PeerState::Connected)))
         };
-        let has_quorum = |group: &GroupStatus| {
-            let voting = group.voting.clone().unwrap_or_else(|| Voting::majority(&group.members));
-            voting.failures_tolerated(is_up).is_some()
-        };
         let may_finish = matches!(stored, Err(AdminError::Unfinished { .. }))
             && status.health != Health::StorageFull
-            && status.groups.iter().all(has_quorum);
+            && status.active_groups().all(|group| group.failures_tolerated(is_up).is_some());
         if !may_finish || left.is_zero() {
             return stored;
         }

@@ -267,6 +267,14 @@ impl GroupStatus {
         self.role != Role::Learner || self.applied > 0
     }
 
+    /// Returns how many more members may fail, or `None` if those that are up have no quorum.
+    pub fn failures_tolerated(&self, is_up: impl Fn(NodeId) -> bool) -> Option<usize> {
+        match &self.voting {
+            Some(voting) => voting.failures_tolerated(is_up),
+            None => Voting::majority(&self.members).failures_tolerated(is_up),
+        }
+    }
+
     /// Creates a status for a driver to fill in.
     pub fn new(group: GroupId, role: Role) -> Self {
         Self {

@@ -1,6 +1,6 @@
 //! The headline of the page: how the cluster is doing, and which failures it still tolerates.
 
-use quorate::{GroupStatus, Health, NodeId, Voting};
+use quorate::{Health, NodeId};
 
 use super::text;
 use crate::observation::Observation;
@@ -21,16 +21,12 @@ impl Verdict {
             true => !matches!(status.health, Health::Closed | Health::Faulted { .. }),
             false => observed.is_alive(node),
         };
-        let tolerated = |group: &GroupStatus| match &group.voting {
-            Some(voting) => voting.failures_tolerated(is_up),
-            None => Voting::majority(&group.members).failures_tolerated(is_up),
-        };
         let groups = status.active_groups().filter(|group| !group.members.is_empty());
-        let Some(weakest) = groups.min_by_key(|group| tolerated(group)) else {
+        let Some(weakest) = groups.min_by_key(|group| group.failures_tolerated(is_up)) else {
             let summary = "This node knows no members yet.".into();
             return Self { class: "bad", state: "not ready", summary };
         };
-        let (tolerated, voters) = (tolerated(weakest), weakest.members.len());
+        let (tolerated, voters) = (weakest.failures_tolerated(is_up), weakest.members.len());
         let up = weakest.members.iter().filter(|node| is_up(**node)).count();
         let (class, state) = match tolerated {
             None => ("bad", "no quorum"),
@@ -55,6 +51,8 @@ impl Verdict {
 
 #[cfg(test)]
 mod tests {
+    use quorate::Voting;
+
     use super::*;
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{GroupStatus, NodeId, Voting};
+use quorate_replicator::{GroupStatus, NodeId};
 
 /// Begins a report. Older programs drop it as a packet of an unknown version.
 const REPORT: &[u8] = b"room";
@@ -72,12 +72,11 @@ impl Shortages {
         node: NodeId,
         group: &GroupStatus,
     ) -> Option<(Shortage, NodeId)> {
-        let voting = group.voting.clone().unwrap_or_else(|| Voting::majority(&group.members));
         let of = |voter| if voter == node { self.own } else { self.of_peer(voter) };
         [Shortage::Lasting, Shortage::Passing].into_iter().find_map(|shortage| {
             let mut peers = group.members.iter().filter(|it| **it != node);
             let peer = peers.find(|peer| of(**peer) >= shortage)?;
-            let has_quorum = voting.failures_tolerated(|it| of(it) < shortage).is_some();
+            let has_quorum = group.failures_tolerated(|it| of(it) < shortage).is_some();
             (!has_quorum).then_some((shortage, *peer))
         })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::NodeId;
 use quorate::state::Replicated;
-use quorate::testing::{Cluster, LinkFaults};
+use quorate::testing::{Cluster, ClusterBuilder, LinkFaults};
 use tokio::time::{sleep, timeout};
 
 use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields};
@@ -16,14 +16,17 @@ const FIRST: NodeId = NodeId::new(1);
 
 /// Returns a cluster with three users, whose nodes run `New` from their next start on.
 async fn before_edit<New: Replicated>(driver: &str, size: u64) -> Cluster {
+    before_edit_of::<New>(Cluster::builder(driver, size)).await
+}
+
+async fn before_edit_of<New: Replicated>(builder: ClusterBuilder) -> Cluster {
     let is_edited = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_edited);
-    let cluster =
-        start(Cluster::builder(driver, size).shards(move |_, shards| match flag.load(Relaxed) {
-            true => shards.register::<New>(),
-            false => shards.register::<Users>(),
-        }))
-        .await;
+    let cluster = start(builder.shards(move |_, shards| match flag.load(Relaxed) {
+        true => shards.register::<New>(),
+        false => shards.register::<Users>(),
+    }))
+    .await;
     add_users(cluster.node(FIRST), 3).await;
     is_edited.store(true, Relaxed);
     cluster
@@ -85,6 +88,28 @@ async fn member_of_a_slow_cluster_closes_with_the_checkpoint_that_shows_a_droppe
             let refusal = cluster.restart(id).await.expect_err(&format!("{driver}, {id}"));
             assert!(refusal.to_string().contains("mail`"), "{driver}, {id}: {refusal}");
         }
+    }
+}
+
+/// Only the closing member has the added group, which therefore has no quorum yet.
+#[tokio::test(start_paused = true)]
+async fn member_waits_for_the_checkpoints_of_the_groups_that_it_serves() {
+    let adds = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&adds);
+    let builder = Cluster::builder("raft", 3).configure(move |config| {
+        (config.shard.groups, config.shard.added_groups) = (2, flag.load(Relaxed).into());
+    });
+    let mut cluster = before_edit_of::<Users>(builder).await;
+    adds.store(true, Relaxed);
+    restart(&mut cluster, FIRST).await;
+    let node = cluster.node(FIRST);
+    add_users(node, 3).await;
+    let applied = Vec::from_iter(node.status().home_groups().iter().map(|it| it.applied));
+    let delay = Duration::from_millis(2500);
+    cluster.hub().set_faults(&LinkFaults::none().delay(delay..=delay)).unwrap();
+    timeout(MINUTE / 2, node.close()).await.unwrap().unwrap();
+    for (group, applied) in node.status().groups.iter().zip(applied) {
+        assert!(group.checkpoint >= applied, "{group:?}");
     }
 }
 
