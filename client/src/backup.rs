@@ -80,7 +80,9 @@ pub(crate) async fn begin(
     };
     let mut feed = Feed::open(lane, &request).await.map_err(BackupSourceError::new)?;
     let head = receive(&mut feed, within + STALL_TIMEOUT).await.map_err(|problem| {
-        BackupSourceError::new(format!("{node}: {problem}; if it runs release a58d63e, upgrade it"))
+        let advice =
+            if link.knows_timelines { "" } else { "; if it runs release a58d63e, upgrade it" };
+        BackupSourceError::new(format!("{node}: {problem}{advice}"))
     })??;
     let mut source = RemoteSource { head, origin: None, feed, link };
     if source.link.knows_timelines {

@@ -438,8 +438,10 @@ impl LinkManager {
     /// Returns a node to prefer over the one that reported this status.
     fn preferred(&mut self, reported: &Status) -> Option<PreferredNode> {
         let leader = leader(reported);
-        self.leader = leader.or(self.leader);
         let serving = (!serves(reported)).then_some(PreferredNode::Serving);
+        // A node that keeps naming itself without serving would count as just deposed each time.
+        let is_credible = |leader: &NodeId| *leader != reported.node || serving.is_none();
+        self.leader = leader.filter(is_credible).or(self.leader);
         let known = |leader: &NodeId| {
             let Dialler { nodes, distrusted, .. } = &self.dialler;
             let is_other = *leader != reported.node && nodes.address(*leader).is_some();

@@ -9,8 +9,8 @@ use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
-    Accepted, AdminError, Consistency, Cursor, GroupId, Handler, HandlerError, NodeId, ReadError,
-    Replicator, Scope, Status,
+    Accepted, AdminError, BackupSourceError, Consistency, Cursor, GroupId, Handler, HandlerError,
+    NodeId, ReadError, Replicator, Scope, Status,
 };
 use quorate_shard::Shards;
 use quorate_shard::kv::KvReadError;
@@ -30,7 +30,7 @@ use crate::life_cycle::{LifeCycle, Stage};
 use crate::operator::Operator;
 use crate::problem_source::ProblemSource;
 use crate::proofs::Proofs;
-use crate::protocol::{self, Notice, Request, SubscriptionMessage};
+use crate::protocol::{self, Notice, Request, SubscriptionMessage, TIMEOUT_MAX};
 use crate::status_schedule::StatusSchedule;
 
 /// Maximum bytes of requests in flight across all clients. Further requests stay unread.
@@ -181,6 +181,15 @@ impl Service {
                     let Status { node, health, .. } = self.public_status();
                     let error = ReadError::Unreachable { problem: format!("{node} is {health}") };
                     protocol::answer(call.number, &Err::<(), _>(KvReadError::Read(error)))
+                }
+                // A backup stays with its node, whatever the status says.
+                Request::Backup { within, .. } | Request::BackupWithOrigin { within, .. } => {
+                    let Err(reason) = self.admit(within.min(TIMEOUT_MAX)).await else {
+                        return Ok(Some(call));
+                    };
+                    let node = self.replicator.status().node;
+                    let problem = format!("{node}: {reason}; try again or ask another node");
+                    protocol::answer(call.number, &Err::<(), _>(BackupSourceError::new(problem)))
                 }
                 // The status sends the client to another node, where it repeats the call.
                 _ => {

@@ -23,6 +23,7 @@ mod conformance;
 mod dropped;
 mod gets;
 mod moves;
+mod not_serving;
 mod proofs;
 mod raft;
 mod signed;
