@@ -1,6 +1,6 @@
-//! All released programs in one binary, which saves a link for each of them.
+//! The programs that open the stored data, in one binary. That saves a link for each.
 //!
-//! It runs the program after which it is named, such as `a58d63e-rules`.
+//! It runs the program after which it is named, such as `b0131bd6-shop`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -17,8 +17,7 @@ fn violations(directory: &Path, check: &dyn Fn(&str) -> bool) -> Vec<String> {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy();
-        // Released programs never change.
-        if name.starts_with('.') || ["target", "released"].contains(&&*name) {
+        if name.starts_with('.') || name == "target" {
             continue;
         }
         if path.is_dir() {

@@ -2,10 +2,9 @@
 # Writes data and a backup with each driver, or checks that all of it still works. It uses the
 # command line as a script of this release would, in the working directory.
 #
-#     stored_data.sh write QUORATE
-#     stored_data.sh check QUORATE [PURE_CLIENT]
+#     stored_data.sh write|check QUORATE
 set -euo pipefail
-action=$1 quorate=$2 pure_client=${3:-true}
+action=$1 quorate=$2
 export QUORATE_LOG_SEGMENT_BYTES=8388608 QUORATE_LOG_SPARES=1
 # The first namespace is in a checkpoint. The second is only in the log.
 namespaces=(acme/checkpoint acme/log)
@@ -111,7 +110,6 @@ check() {
             as shop kv put "$ns" changed denied 2>/dev/null && false || [ $? = 5 ]
         fi
     done
-    "$pure_client" cluster/client/client.toml
 
     "$quorate" backup verify backups
     "$quorate" restore backups --data-dir restored
