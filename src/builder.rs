@@ -125,7 +125,7 @@ impl NodeBuilder {
     /// if there is another difference, or none. The setting `node.consent`, or the file `CONSENT`
     /// in the data directory, may have the text instead.
     ///
-    /// With custom shards or a custom machine, pass the text to [`builtin::switch_with`] instead.
+    /// With custom shards or a custom machine, pass the text to [`Drivers::switch`] instead.
     #[cfg(feature = "hosted")]
     #[must_use]
     pub fn accept_other_outcomes(mut self, difference: &str) -> Self {
@@ -133,7 +133,10 @@ impl NodeBuilder {
         self
     }
 
-    /// Like [`builtin::check`], with the drivers and transports of this builder.
+    /// Validates the configuration against the drivers and transports, without opening anything.
+    ///
+    /// Checks names, values, and the tables of all drivers and transports. The files that they
+    /// refer to need not exist; see [`check_start`](Self::check_start).
     ///
     /// # Errors
     ///
@@ -145,7 +148,10 @@ impl NodeBuilder {
         }
     }
 
-    /// Like [`builtin::check_start`], with the drivers and transports of this builder.
+    /// Like [`check`](Self::check), but also checks that a node could start on this machine.
+    ///
+    /// The transport must have an address for every other founder. Its files must exist and belong
+    /// to this node and its cluster.
     ///
     /// # Errors
     ///
@@ -203,7 +209,7 @@ impl NodeBuilder {
         Ok(node)
     }
 
-    /// Opens a node with a custom state machine.
+    /// Opens a node with a custom state machine, which may be boxed.
     ///
     /// # Errors
     ///
@@ -212,23 +218,14 @@ impl NodeBuilder {
     /// # Cancel safety
     ///
     /// See [`Node::open`].
-    pub async fn open_with(self, machine: impl StateMachine) -> Result<Node<()>, NodeError> {
-        self.open_boxed(Box::new(machine)).await
+    pub async fn open_with(
+        self,
+        machine: impl Into<Box<dyn StateMachine>>,
+    ) -> Result<Node<()>, NodeError> {
+        self.open_machine(machine.into()).await
     }
 
-    /// Like [`open_with`](Self::open_with), for a machine from a factory.
-    ///
-    /// # Errors
-    ///
-    /// See [`Node::open`].
-    ///
-    /// # Cancel safety
-    ///
-    /// See [`Node::open`].
-    pub async fn open_boxed(
-        self,
-        mut machine: Box<dyn StateMachine>,
-    ) -> Result<Node<()>, NodeError> {
+    async fn open_machine(self, mut machine: Box<dyn StateMachine>) -> Result<Node<()>, NodeError> {
         dropped_nodes::await_release(&self.config).await;
         let readers = machine.own_disk().and_then(|database| database.readers());
         if readers.is_some() && machine.begin_checkpoint().next().is_some() {
@@ -261,7 +258,7 @@ impl NodeBuilder {
         #[cfg(feature = "hosted")]
         if self.other_outcomes.is_some() {
             let problem = "`accept_other_outcomes` cannot create custom shards or machines; call \
-                           `builtin::switch_with` with the options `accept_other_outcomes` and \
+                           `Drivers::switch` with the options `accept_other_outcomes` and \
                            `allow_same_driver`";
             return Err(OpenError::Config { problem: problem.into() }.into());
         }

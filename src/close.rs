@@ -21,7 +21,7 @@ const LOCKS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for the [`LastCheckpoint`].
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The result of [`Node::close_with_report`](crate::Node::close_with_report).
+/// What a node has done while it closed. The command logs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CloseReport {

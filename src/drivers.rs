@@ -117,10 +117,9 @@ impl Drivers {
         self
     }
 
-    /// Returns the capabilities that a driver declares, or `None` if it declares none or is not in
-    /// the list.
+    /// Returns the capabilities that a driver declares, or `None` if it is not in the list.
     pub fn capabilities(&self, name: &str) -> Option<Capabilities> {
-        self.find(name)?.capabilities()
+        Some(self.find(name)?.capabilities())
     }
 
     /// Refuses a driver that has stated that it cannot start from existing data.
@@ -153,6 +152,18 @@ impl Drivers {
 
     fn entry(&self, name: &str) -> &dyn Entry {
         self.find(name).expect("the name was checked against the registry")
+    }
+}
+
+/// Returns `machine`, or else a factory of the built-in store.
+#[cfg(feature = "hosted")]
+fn or_built_in(
+    machine: Option<quorate_host::MakeMachine<'_>>,
+    config: &Config,
+) -> impl Fn(crate::GroupId) -> Box<dyn crate::StateMachine> {
+    move |group| match machine {
+        Some(machine) => machine(group),
+        None => Box::new(crate::services::offline_shards(config).build().0),
     }
 }
 

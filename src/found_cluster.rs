@@ -132,7 +132,7 @@ enum ArgumentError {
 fn check_driver(driver: &str, nodes: usize) -> Result<(), Error> {
     let mut config = Config::default();
     config.driver.kind = driver.into();
-    builtin::check(&config)?;
+    crate::NodeBuilder::new(config.clone()).check()?;
     let tolerance = builtin::drivers().capabilities(driver).map(|it| it.tolerance());
     let error = match nodes {
         0 => ArgumentError::NoAddress,

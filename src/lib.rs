@@ -202,23 +202,6 @@ pub mod tls {
     };
 }
 
-/// Former name of [`NetworkConfig`].
-#[deprecated(note = "renamed to `NetworkConfig`")]
-#[cfg(feature = "quic")]
-pub type QuicConfig = NetworkConfig;
-
-/// Former name of [`NetworkStatus`].
-#[deprecated(note = "renamed to `NetworkStatus`")]
-#[cfg(feature = "quic")]
-pub type QuicStatus = NetworkStatus;
-
-/// Former name of [`crate::tls`].
-#[deprecated(note = "renamed to `tls`")]
-#[cfg(feature = "quic")]
-pub mod certificates {
-    pub use crate::tls::*;
-}
-
 pub use builder::NodeBuilder;
 pub use close::CloseReport;
 pub use config::{

@@ -140,10 +140,7 @@ impl Node<()> {
             database = Some(Arc::new(database::Link { kv, queries }));
             let (kv, report) =
                 (new_kv(&replicator, guards)?, reports.of(ProblemKind::TypeNotActive));
-            activator = Some(match guards.types().iter().any(|it| it.program_version > 1) {
-                true => Activator::start(kv, report),
-                false => Activator::start_later(kv, report),
-            });
+            activator = Some(Activator::start(kv, report));
         } else if let Some(store) = guards.as_ref().filter(|it| !it.types().is_empty()) {
             activator = Some(Activator::start(
                 new_kv(&replicator, store)?,

@@ -4,6 +4,7 @@ use quorate_host::{SwitchError, SwitchOptions, data_dir_info};
 use quorate_replicator::{Durability, OpenError};
 use quorate_shard::ShardsBuilder;
 
+use crate::services::offline_shards;
 use crate::{Config, Drivers, NodeError};
 
 /// Returns the differences that the builder has `given`, and those in the setting `node.consent`
@@ -38,8 +39,11 @@ pub(crate) async fn accept(
     let mut options = SwitchOptions::default();
     (options.accept_other_outcomes, options.allow_same_driver) = (Some(difference), true);
     let switched = runtime.spawn_blocking(move || {
-        let register = |shards| types.iter().fold(shards, |shards, register| register(shards));
-        drivers.switch_extended(&config, &stored.driver, &options, &register)
+        let machine = |_| {
+            let shards = types.iter().fold(offline_shards(&config), |it, register| register(it));
+            shards.build().0.into()
+        };
+        drivers.switch(&config, &stored.driver, &options, Some(&machine))
     });
     match switched.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())) {
         Ok(report) => {

@@ -20,7 +20,7 @@ pub(crate) fn check_names(
     transports.check_names(&config)
 }
 
-/// See [`builtin::check`](crate::builtin::check).
+/// See [`NodeBuilder::check`](crate::NodeBuilder::check).
 pub(crate) fn check(
     config: &Config,
     drivers: &Drivers,

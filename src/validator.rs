@@ -139,7 +139,7 @@ impl ValidatorDriver {
 
 impl EngineDriver for ValidatorDriver {
     const NAME: &'static str = QuorumDriver::NAME;
-    const CAPABILITIES: Option<Capabilities> = QuorumDriver::CAPABILITIES;
+    const CAPABILITIES: Capabilities = QuorumDriver::CAPABILITIES;
     type Config = QuorumConfig;
 
     fn check(&self, table: &QuorumConfig) -> Result<(), String> {

@@ -129,11 +129,8 @@ impl Repository {
             let ended = || OpenError::Corrupt { problem: "the transfer ended early".into() };
             let chunks = &mut (0..count).map(|_| receiver.blocking_recv().ok_or_else(ended));
             let input = RestoreInput { head: &head, chunks, until: until.as_deref() };
-            let machine = |group| match &machine {
-                Some(machine) => machine(group),
-                None => Box::new(builtin::offline_shards(&config).build().0),
-            };
-            drivers.restore_accepting(&config, input, &machine, accept_other_outcomes.as_deref())
+            let machine = machine.as_deref().map(|it| it as _);
+            drivers.restore(&config, input, machine, accept_other_outcomes.as_deref())
         });
         let transferred = self.send_chunks(chunks, moment, sender).await;
         let restored = restore.await;

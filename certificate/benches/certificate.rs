@@ -8,7 +8,7 @@ use quorate_certificate::{
     BodyKind, Certificate, FaultModel, FrameProof, Genesis, Header, Scheme, SigningKey, Validator,
     VoteType, body_hash, verify_certificate, vote_bytes,
 };
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
+use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{Frame, FrameId, LogTime, SessionId, ShardKey};
 
 fn signatures(criterion: &mut Criterion) {
@@ -76,7 +76,7 @@ fn batch(count: u64) -> Bytes {
         .collect();
     let witness = HistoryHash { index: 1, history: [9; 32] };
     let head = BatchHead { log_time: LogTime::from_ms(1), witness };
-    BatchEncoder::default().encode(&head, frames.iter())
+    BatchEncoder::default().encode(ProtocolVersion::NEWEST, &head, None, frames.iter())
 }
 
 fn bodies(criterion: &mut Criterion) {

@@ -52,7 +52,6 @@ mod change_proposal;
 mod codec;
 mod curve;
 mod decided;
-mod deprecated;
 mod evidence;
 mod fault_model;
 mod genesis;
@@ -90,7 +89,6 @@ pub use codec::Malformed;
 #[doc(hidden)]
 pub use codec::hex;
 pub use decided::Decided;
-pub use deprecated::*;
 pub use evidence::{Evidence, EvidenceError};
 pub use fault_model::FaultModel;
 pub use genesis::{ChainId, Genesis};

@@ -1,6 +1,6 @@
-//! Both ends of a [`Request::Backup`] lane.
+//! Both ends of a [`Request::BackupWithOrigin`] lane.
 //!
-//! The node sends the head, the origin if requested, each chunk, and then `None`, every one in a
+//! The node sends the head, the origin, each chunk, and then `None`, every one in a
 //! `Result`. The client stores them, so a request cannot make the node write anywhere.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use quorate_replicator::{
     BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError,
-    Replicator, Timeline,
+    Replicator,
 };
 use quorate_transport_network::LaneSender;
 use serde::de::DeserializeOwned;
@@ -29,27 +29,16 @@ pub(crate) async fn serve(
     replicator: &dyn Replicator,
     request: BackupRequest,
     within: Duration,
-    with_origin: bool,
     sender: &mut LaneSender,
 ) -> Result<(), LaneEnd> {
     let mut send = async |messages| {
         timeout(STALL_TIMEOUT, sender.send(messages)).await.map_err(ended)?.map_err(ended)
     };
-    let begun = replicator.backup(request, within.min(TIMEOUT_MAX)).await.and_then(|source| {
-        // Such a client would store the backup as one of the first timeline.
-        if !with_origin && source.origin().is_some_and(|it| it.timeline != Timeline::FIRST) {
-            let problem = "the node was restored or recovered, which this client cannot record in \
-                           a backup; upgrade the client";
-            return Err(BackupSourceError::new(problem));
-        }
-        Ok(source)
-    });
+    let begun = replicator.backup(request, within.min(TIMEOUT_MAX)).await;
     let head = protocol::answer(0, &begun.as_ref().map(|source| source.head()));
     send(head).await?;
     let Ok(mut source) = begun else { return Ok(()) };
-    if with_origin {
-        send(protocol::answer(0, &Ok::<_, BackupSourceError>(source.origin()))).await?;
-    }
+    send(protocol::answer(0, &Ok::<_, BackupSourceError>(source.origin()))).await?;
     loop {
         let next = source.next().await;
         send(protocol::answer(0, &next)).await?;
@@ -74,20 +63,12 @@ pub(crate) async fn begin(
     // The main link follows the leader, and would end the backup with each election.
     let link = links.open_lasting(node).await.map_err(BackupSourceError::new)?;
     let lane = link.lane().await.map_err(BackupSourceError::new)?;
-    let request = match link.knows_timelines {
-        true => Request::BackupWithOrigin { request, within },
-        false => Request::Backup { request, within },
-    };
+    let request = Request::BackupWithOrigin { request, within };
     let mut feed = Feed::open(lane, &request).await.map_err(BackupSourceError::new)?;
-    let head = receive(&mut feed, within + STALL_TIMEOUT).await.map_err(|problem| {
-        let advice =
-            if link.knows_timelines { "" } else { "; if it runs release a58d63e, upgrade it" };
-        BackupSourceError::new(format!("{node}: {problem}{advice}"))
-    })??;
+    let head = receive(&mut feed, within + STALL_TIMEOUT).await;
+    let head = head.map_err(|problem| BackupSourceError::new(format!("{node}: {problem}")))??;
     let mut source = RemoteSource { head, origin: None, feed, link };
-    if source.link.knows_timelines {
-        source.origin = source.receive().await?;
-    }
+    source.origin = source.receive().await?;
     Ok(Box::new(source))
 }
 

@@ -2,8 +2,7 @@
 //!
 //! Such a machine may give any payload a meaning, so a node cannot recognise a put by its bytes. A
 //! client therefore marks the proposals that are meant for the machine, and the node refuses all
-//! others. Clients of earlier releases mark nothing. A database needs no mark, because it
-//! recognises its own frames.
+//! others. A database needs no mark, because it recognises its own frames.
 
 use quorate_replicator::ProposeError;
 use quorate_shard::access::Attributed;

@@ -529,7 +529,6 @@ impl Dispatcher {
             | Request::SubscribeWithReplies { .. }
             | Request::SubscribeWithoutVoids { .. }
             | Request::Taken
-            | Request::Backup { .. }
             | Request::BackupWithOrigin { .. }
             | Request::Samples { .. }
             | Request::ForCustomMachine(_) => {

@@ -31,9 +31,6 @@ pub(crate) async fn of_cluster(links: &Links, within: Duration) -> Result<Histor
 
 /// Asks one node for the id. The link caches the answer.
 pub(crate) async fn of_node(link: &Link, deadline: Instant) -> Result<HistoryId, ReadError> {
-    if !link.knows_protocol_6 {
-        return Err(ReadError::NoHistoryId);
-    }
     let ask = || async {
         let answer = link.calls.ask(&Request::HistoryId, deadline).await.ok();
         answer.and_then(|answer| decode_all(&answer).ok()).unwrap_or_else(|| {

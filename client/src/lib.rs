@@ -44,6 +44,7 @@ pub mod fuzzing;
 mod heights;
 mod history_id;
 mod known_nodes;
+mod legacy;
 mod life_cycle;
 mod link;
 mod links;

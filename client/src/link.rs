@@ -17,8 +17,8 @@ use crate::feed::Feed;
 use crate::protocol::{Notice, Request, TIMEOUT_MAX};
 use crate::transport::Network;
 
-/// The nodes of these releases end a lane at the requests of protocol version 6.
-const RELEASES_BEFORE_PROTOCOL_6: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
+/// The releases whose nodes lack requests that this client sends.
+const RELEASES_TOO_OLD: [&str; 5] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4"];
 
 /// The name and the capabilities of the first driver that a client has met. Later links reuse them
 /// instead of asking.
@@ -37,10 +37,6 @@ pub(crate) struct Link {
     pub(crate) calls: Calls,
     /// Calls with long answers, kept apart so that they do not delay short ones.
     pub(crate) pages: Calls,
-    /// Whether the node is recent enough to report timelines.
-    pub(crate) knows_timelines: bool,
-    /// Whether the node knows the requests of protocol version 6.
-    pub(crate) knows_protocol_6: bool,
     pub(crate) has_custom_machine: bool,
     /// The id of the node's history, once it has reported it.
     pub(crate) history_id: OnceCell<HistoryId>,
@@ -85,8 +81,7 @@ impl Link {
         let calls = Calls::start(lane().await?, &mut tasks);
         let pages = Calls::start(lane().await?, &mut tasks);
         let mut notices = Feed::open(lane().await?, &Request::Watch).await?;
-        // Asking now saves a round trip. An old node ends the lane of a request that it does not
-        // know, so the request gets a lane of its own.
+        // Asking now saves a round trip.
         let early = match stated.get() {
             None if let Ok(lane) = link.open_lane().await => {
                 Feed::open(lane, &Request::Capabilities).await.ok()
@@ -103,11 +98,16 @@ impl Link {
                 Notice::Event(_) => {}
             }
         };
-        let knows_timelines = timeline.is_some();
-        let knows_protocol_6 = !RELEASES_BEFORE_PROTOCOL_6.contains(&&*status.version);
+        if RELEASES_TOO_OLD.contains(&&*status.version) {
+            link.close();
+            return Err(format!(
+                "{node} runs quorate {}, which this client does not support; upgrade the nodes \
+                 first, with a client of their own release",
+                status.version
+            ));
+        }
         let capabilities = match stated.get() {
             Some((driver, known)) if *driver == status.driver => *known,
-            _ if !knows_protocol_6 => None,
             _ => {
                 let answer = capabilities(early, &calls, node).await?;
                 stated.get_or_init(|| (status.driver.clone(), answer));
@@ -155,8 +155,6 @@ impl Link {
             members,
             calls,
             pages,
-            knows_timelines,
-            knows_protocol_6,
             has_custom_machine,
             history_id: OnceCell::new(),
             connection: link,
@@ -167,8 +165,6 @@ impl Link {
 
     /// Returns the node's status, with the protocol versions, member data and problems if it
     /// reports them `within` the time.
-    ///
-    /// The link cannot be used afterwards, because a node that does not know the request ends it.
     pub(crate) async fn into_full_status(self: Arc<Self>, within: Duration) -> Status {
         let mut status = self.status();
         let deadline = Instant::now() + within.min(TIMEOUT_MAX);
@@ -189,9 +185,7 @@ impl Link {
         if let Ok(answer) = self.calls.ask(&Request::Problems, deadline).await {
             status.problems = decode_all(&answer).unwrap_or_default();
         }
-        if !self.knows_protocol_6 {
-            status.has_operators = Some(false);
-        } else if let Ok(answer) = self.calls.ask(&Request::HasOperators, deadline).await {
+        if let Ok(answer) = self.calls.ask(&Request::HasOperators, deadline).await {
             status.has_operators = decode_all(&answer).ok();
         }
         status
@@ -258,7 +252,7 @@ async fn capabilities(
     stated.ok_or_else(|| format!("{node} did not report what its driver tolerates"))
 }
 
-/// Adds the timeline to a status. A node that reports none cannot have left the first one.
+/// Adds the timeline to a status.
 fn in_timeline(mut status: Status, timeline: Option<Timeline>) -> Status {
     status.groups.iter_mut().for_each(|group| group.timeline = timeline.unwrap_or_default());
     status

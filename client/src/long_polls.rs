@@ -1,7 +1,7 @@
 //! The long polls of watches and waiting queries: their encoding, and the node's side.
 //!
-//! A long poll travels as a [query](crate::protocol::Request::Query), so that a node of release
-//! a58d63e can decode and refuse it. So does the cancellation of a poll, which frees its slot.
+//! A long poll travels as a [query](crate::protocol::Request::Query). So does the cancellation
+//! of a poll, which frees its slot.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The first request determines the use of a lane. [`Request::Watch`], [`Request::Subscribe`] and
-//! [`Request::Backup`] occupy it. Every other request is a call, and many calls can be in flight.
+//! [`Request::BackupWithOrigin`] occupy it. Every other request is a call, and many calls can be in
+//! flight.
 //!
 //! If proofs are requested, the node sends the [`Height`] of a batch once per lane, before the
 //! first answer that refers to it. An answer carries only the path from its frame to that height.
@@ -63,12 +64,11 @@ const REUSED_BYTES_MAX: usize = 4 << 10;
 /// can have as many changes as a frame can delete keys.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// The call number of a [`Request::Watch`] whose client understands added groups. Released clients
-/// send 0, and released nodes ignore the number.
+/// The call number of a [`Request::Watch`]. A client that sends 0 does not understand added groups.
 pub(crate) const WITH_ADDED_GROUPS: u64 = 1;
 
-/// The timeout field of a [`Request::Watch`] whose client understands [`Notice::Timeline`] and
-/// the notices after it. Released clients send 0, and released nodes ignore the field.
+/// The timeout field of a [`Request::Watch`]. A client that sends 0 does not understand
+/// [`Notice::Timeline`].
 pub(crate) const WITH_NEW_NOTICES: Duration = Duration::from_millis(1);
 
 /// Upper bound of a call's timeout on the node.
@@ -150,8 +150,7 @@ pub(crate) enum Request {
         question: Bytes,
         options: ReadOptions,
     },
-    /// Requests the agreed protocol version of each group. A node of release a58d63e ends the lane
-    /// at this request, and at those below.
+    /// Requests the agreed protocol version of each group.
     ProtocolVersions,
     /// Requests the data of the members of each group.
     MemberData,
@@ -166,12 +165,6 @@ pub(crate) enum Request {
         from: Cursor,
     },
     /// Starts a stream with the data of all namespaces.
-    Backup {
-        request: BackupRequest,
-        within: Duration,
-    },
-    /// Like [`Request::Backup`], but the origin follows the head. Only a node that sends
-    /// [`Notice::Timeline`] knows this request.
     BackupWithOrigin {
         request: BackupRequest,
         within: Duration,
@@ -186,26 +179,24 @@ pub(crate) enum Request {
         query: Bytes,
         options: ReadOptions,
     },
-    /// Only a node with protocol version 5 knows this request.
     CompareState {
         group: GroupId,
     },
     /// Like [`Request::Subscribe`], but leaves out [void](quorate_replicator::Outcomes::void)
-    /// frames. Only a node with protocol version 5 knows this request.
+    /// frames.
     SubscribeWithoutVoids {
         scope: Scope,
         from: Cursor,
     },
-    /// Only a node with protocol version 6 knows this request.
     HistoryId,
-    /// Requests the capabilities of the driver. Only a node with protocol version 6 knows this.
+    /// Requests the capabilities of the driver.
     Capabilities,
-    /// Repeats a read for this time. Only a node with protocol version 6 knows this request.
+    /// Repeats a read for this time.
     Samples {
         read: Box<Self>,
         time: Duration,
     },
-    /// Asks whether the node names operators. Only a node with protocol version 6 knows this.
+    /// Asks whether the node names operators.
     HasOperators,
 }
 

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
+use quorate_replicator::Health;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
     Accepted, AdminError, BackupSourceError, Consistency, Cursor, GroupId, Handler, HandlerError,
@@ -82,8 +83,7 @@ impl Service {
 
     /// Creates the service of a node with a custom state machine. Every client has full access.
     ///
-    /// It refuses the requests of keys, locks and events, and all proposals of older clients, which
-    /// it cannot tell from those.
+    /// It refuses the requests of keys, locks and events.
     pub fn for_custom_machine(replicator: Arc<dyn Replicator>) -> Self {
         Self {
             proofs: Arc::new(Proofs::new(Arc::clone(&replicator))),
@@ -183,7 +183,7 @@ impl Service {
                     protocol::answer(call.number, &Err::<(), _>(KvReadError::Read(error)))
                 }
                 // A backup stays with its node, whatever the status says.
-                Request::Backup { within, .. } | Request::BackupWithOrigin { within, .. } => {
+                Request::BackupWithOrigin { within, .. } => {
                     let Err(reason) = self.admit(within.min(TIMEOUT_MAX)).await else {
                         return Ok(Some(call));
                     };
@@ -254,12 +254,19 @@ impl Service {
         self
     }
 
+    /// Sends a client that would misread the status the only notice that it shows to its user.
+    async fn refuse_old_client(&self, sender: &mut LaneSender) -> Result<(), LaneEnd> {
+        let mut status = self.public_status();
+        let reason = format!("this node runs quorate {}; upgrade the client", status.version);
+        status.groups.truncate(status.home_groups().len());
+        (status.added_groups, status.health) = (0, Health::Waiting { reason });
+        sender.send(protocol::answer(0, &Notice::Status(Box::new(status)))).await.map_err(ended)
+    }
+
     /// Streams the node's events and status changes, after the notice `first`.
     async fn watch(
         &self,
         replicator: &dyn Replicator,
-        with_added_groups: bool,
-        with_timeline: bool,
         mut first: Option<Notice>,
         sender: &mut LaneSender,
         receiver: &mut LaneReceiver,
@@ -297,18 +304,12 @@ impl Service {
                 if stage.admits(false) { replicator.status() } else { self.public_status() };
             schedule.fetched(Instant::now(), &status);
             status.health = self.life.health(status.health);
-            if !with_added_groups {
-                status.groups.truncate(status.home_groups().len());
-                status.added_groups = 0;
-            }
-            if with_timeline && reported.as_ref().map(Status::timeline) != Some(status.timeline()) {
+            if reported.as_ref().map(Status::timeline) != Some(status.timeline()) {
                 let notice = Notice::Timeline(status.timeline().unwrap_or_default());
                 messages.extend(protocol::answer(0, &notice));
             }
-            if with_timeline
-                && let now = self.member_addresses()
-                && now != addresses
-            {
+            let now = self.member_addresses();
+            if now != addresses {
                 messages.extend(protocol::answer(0, &Notice::Addresses(now.clone())));
                 (addresses, reported) = (now, None);
             }
@@ -352,14 +353,18 @@ impl Service {
         let operator = Operator::of(&lane, &self.operators, &self.replicator);
         let (mut sender, mut receiver) = lane.split();
         let served = match self.first_call(&mut sender, &mut receiver).await {
-            Ok(Some(Call { number, request: Request::Watch, within, .. })) => {
-                let with_added_groups = number == protocol::WITH_ADDED_GROUPS;
-                let with_timeline = within == protocol::WITH_NEW_NOTICES;
+            Ok(Some(Call {
+                number: protocol::WITH_ADDED_GROUPS,
+                request: Request::Watch,
+                within: protocol::WITH_NEW_NOTICES,
+                ..
+            })) => {
                 let is_custom = self.shards.as_ref().is_none_or(Shards::guards_database);
-                let first = (with_timeline && is_custom).then_some(Notice::CustomMachine);
-                let (sender, receiver) = (&mut sender, &mut receiver);
-                let shown = operator.view(&*replicator);
-                self.watch(shown, with_added_groups, with_timeline, first, sender, receiver).await
+                let first = is_custom.then_some(Notice::CustomMachine);
+                self.watch(operator.view(&*replicator), first, &mut sender, &mut receiver).await
+            }
+            Ok(Some(Call { request: Request::Watch, .. })) => {
+                self.refuse_old_client(&mut sender).await
             }
             Ok(Some(Call { number, request: Request::Subscribe { scope, from }, .. })) => {
                 let frames = FrameSender::new(number, sender, Wanted::Frames);
@@ -381,11 +386,8 @@ impl Service {
                 let frames = FrameSender::new(number, sender, Wanted::WithoutVoids);
                 subscribe(&*replicator, scope, from, frames, &mut receiver).await
             }
-            Ok(Some(Call { request: Request::Backup { request, within }, .. })) => {
-                backup::serve(&*replicator, request, within, false, &mut sender).await
-            }
             Ok(Some(Call { request: Request::BackupWithOrigin { request, within }, .. })) => {
-                backup::serve(&*replicator, request, within, true, &mut sender).await
+                backup::serve(&*replicator, request, within, &mut sender).await
             }
             Ok(Some(call)) => {
                 let tally = self.shards.as_ref().map(|it| &it.accountant::<Accounts>().tally);

@@ -66,10 +66,6 @@ pub(crate) async fn subscribe(
         })?;
         match begin(&links, &link, &wanted, &from, deadline).await {
             Ok(Ok(begun)) => break begun,
-            // Up to release 0.1.2, a node also answers this if it only lags.
-            Ok(Err(SubscribeError::Ahead { .. })) if Instant::now() < deadline => {
-                tokio::time::sleep(PAUSE).await;
-            }
             Ok(Err(error)) if is_node_specific(&error) && Instant::now() < deadline => {
                 links.leave(&link).await;
                 tokio::time::sleep(PAUSE).await;
@@ -152,7 +148,11 @@ fn is_node_specific(error: &SubscribeError) -> bool {
 }
 
 async fn history_of(link: &Link) -> Result<HistoryId, ReadError> {
-    history_id::of_node(link, Instant::now() + HISTORY_TIMEOUT).await
+    let deadline = Instant::now() + HISTORY_TIMEOUT;
+    if crate::legacy::is_old_copy(link, deadline).await {
+        return Err(ReadError::NoHistoryId);
+    }
+    history_id::of_node(link, deadline).await
 }
 
 #[derive(Debug)]

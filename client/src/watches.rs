@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quorate_replicator::{NodeId, ReadError, ShardKey};
+use quorate_shard::envelope;
 use quorate_shard::kv::{Changes, KvReadError, LongPoll, ReadOptions, WaitingQuery};
 use quorate_shard::limits::PAGE_KEYS_MAX;
-use quorate_shard::{Refusal, envelope};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -61,7 +61,7 @@ pub(crate) async fn next_changes(
             remote.read::<Retained, KvReadError>(plain_read(shard, poll, options), SEARCH_TIMEOUT);
         return Ok(retained.await.map_or(page, |Retained(changes)| changes));
     }
-    match long_poll(remote, (query, within), shard, poll, options).await {
+    match long_poll(remote, query, within).await {
         Ok(Changes::Compacted { oldest }) => tokio::select! {
             page = search(remote, shard, poll, options, oldest) => Ok(page),
             () = remote.links().closed() => Err(ReadError::Closed.into()),
@@ -86,15 +86,7 @@ pub(crate) async fn waiting_query(
     if remote.awaited_by_all(&poll, within).await {
         return send(request(query.query.clone()), options.within).await;
     }
-    let reply = send(poll, within).await?;
-    // A node of release a58d63e cannot wait.
-    if let Ok(Err(Refusal::UnknownKind { kind: WaitingQuery::KIND })) =
-        envelope::open_answer(&reply)
-    {
-        query.pause().await;
-        return send(request(query.query.clone()), options.within).await;
-    }
-    Ok(reply)
+    send(poll, within).await
 }
 
 /// Makes the failure of one node transient: a loop of long polls ends only with its client.
@@ -109,20 +101,13 @@ fn outlast_node(remote: &Remote, error: KvReadError) -> KvReadError {
 
 async fn long_poll(
     remote: &Remote,
-    (query, within): (Request, Duration),
-    shard: &ShardKey,
-    poll: &LongPoll,
-    options: ReadOptions,
+    query: Request,
+    within: Duration,
 ) -> Result<Changes, KvReadError> {
     let reply = remote.read::<Bytes, KvReadError>(query, within).await?;
     let malformed = |problem: String| KvReadError::Answer { problem };
     match envelope::open_answer(&reply).map_err(|error| malformed(error.to_string()))? {
         Ok(body) => protocol::decode(body).map_err(|error| malformed(error.to_string())),
-        // A node of release a58d63e cannot wait for changes.
-        Err(Refusal::UnknownKind { .. }) => {
-            poll.pause().await;
-            remote.read(plain_read(shard, poll, options), options.within).await
-        }
         Err(refusal) => Err(KvReadError::Refused(refusal)),
     }
 }

@@ -13,10 +13,6 @@ mod check;
 #[cfg(feature = "linearizable")]
 pub use check::{NotLinearizable, linearizable};
 
-// The former name.
-#[doc(hidden)]
-pub use self::KvOperation as What;
-
 /// One client's call on one key, with its result.
 ///
 /// Omit unanswered reads and calls that certainly had no effect: they constrain no other call.

@@ -10,7 +10,7 @@ use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_m
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::{
     BatchEncoder, BatchHead, CheckpointPolicy, CoreConfig, DecodedBatch, Effects, HashedFrame,
-    HistoryHash, HostCore, Responders, Start,
+    HistoryHash, HostCore, ProtocolVersion, Responders, Start,
 };
 use quorate_replicator::*;
 use quorate_storage::Recovered;
@@ -105,11 +105,13 @@ fn codec(criterion: &mut Criterion) {
         let frames: Vec<_> =
             frames(1, 1024, &payload).into_iter().map(|hashed| hashed.frame).collect();
         let mut encoder = BatchEncoder::default();
-        let encoded = encoder.encode(&head, frames.iter());
+        let encoded = encoder.encode(ProtocolVersion::NEWEST, &head, None, frames.iter());
         let id = |name: &str| BenchmarkId::new(name, format!("frames=1024 bytes={bytes}"));
         group.throughput(Throughput::Elements(1024));
         group.bench_function(id("encode"), |b| {
-            b.iter(|| encoder.encode(&head, black_box(&frames).iter()));
+            b.iter(|| {
+                encoder.encode(ProtocolVersion::NEWEST, &head, None, black_box(&frames).iter())
+            });
         });
         group.bench_function(id("decode"), |b| {
             b.iter(|| DecodedBatch::decode(black_box(&encoded)).unwrap());

@@ -168,7 +168,17 @@ impl Checkpoints {
         let (Running { index, mark, state: history }, StateCheckpoint { words, machine, host }) =
             (running.clone(), taken);
         let own = state.local_metadata(self.schedule.pieces());
-        Some(CheckpointJob { index, mark, state: history, words, own, machine, host })
+        Some(CheckpointJob {
+            index,
+            mark,
+            state: history,
+            words,
+            own,
+            machine,
+            host,
+            export: None,
+            review: None,
+        })
     }
 
     /// Records that the running checkpoint is stored, and returns the input for the engine.

@@ -56,6 +56,9 @@ pub struct CoreConfig {
     /// The newest protocol version that this node agrees to. A group that has already risen above
     /// it stays there, and this node follows.
     pub protocol_max: ProtocolVersion,
+    /// The oldest protocol version that this node proposes. Only tests lower it, to let the members
+    /// agree on a rise.
+    pub protocol_min: ProtocolVersion,
 }
 
 impl CoreConfig {
@@ -80,6 +83,7 @@ impl CoreConfig {
             forward: true,
             volatile: false,
             protocol_max: ProtocolVersion::NEWEST,
+            protocol_min: ProtocolVersion::OLDEST_PROPOSED,
         }
     }
 }

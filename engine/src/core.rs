@@ -23,7 +23,6 @@
 //! input methods are in the child modules.
 
 mod backup;
-mod duties;
 mod edits;
 mod inheritance;
 mod jobs;
@@ -35,13 +34,12 @@ mod requests;
 mod space;
 
 use bytes::Bytes;
-use quorate_driver_api::{BatchDecoder, Deliver, Demand, Input, Now, Placed};
+use quorate_driver_api::{Admin, BatchDecoder, Deliver, Demand, Input, Now};
 use quorate_replicator::application::Review;
 use quorate_replicator::{CalendarTime, Event as Published, LogTime, Role};
 use quorate_storage::{Entry, Seq};
 use tracing::trace_span;
 
-pub use self::duties::Duties;
 use crate::admin::{Administration, Command};
 use crate::calls::admission::Admission;
 use crate::calls::reads::Reads;
@@ -54,7 +52,7 @@ use crate::frames::candidate;
 use crate::frames::forwarding::Forwarder;
 use crate::frames::pool::Pool;
 use crate::frames::shared_links::SharedLinks;
-use crate::integrity::{Condition, Event, FaultKind, Integrity, Note, Stopped, digesting};
+use crate::integrity::{Condition, Event, FaultKind, Integrity, Stopped, digesting};
 use crate::job::{Jobs, Work};
 use crate::log::progress::LogProgress;
 use crate::meter::Meter;
@@ -100,12 +98,6 @@ pub struct HostCore<C: Responders> {
     jobs: Jobs,
     /// Decides whether the replica may serve.
     integrity: Integrity,
-    /// The newest note that the integrity has asked to store.
-    note: Option<Box<Note>>,
-    /// Three [`Duties`] that the shell has not taken yet.
-    wants_note: bool,
-    wants_approval: bool,
-    wants_rewind: bool,
     /// Whether the shell has yet to judge the edits of the restored state.
     is_newly_restored: bool,
     /// Whether the state machine has types or a database.
@@ -152,6 +144,9 @@ impl<C: Responders> HostCore<C> {
         });
         if self.integrity.keeps_notes() {
             self.store_changed_note(effects);
+        }
+        if let Some(job) = self.next_job() {
+            effects.job = Some(job);
         }
         self.responders.flush(&mut effects.answers);
         again
@@ -326,7 +321,6 @@ impl<C: Responders> HostCore<C> {
         // Iterate backwards, because each batch is pushed to the front of the queue.
         for placed in out.released.drain(..).rev() {
             self.pool.release(placed);
-            self.reads.markers.release(|marker| *marker == placed);
         }
         for (ticket, reason) in out.delays.drain(..) {
             self.admin.delayed(ticket, reason);
@@ -377,14 +371,18 @@ impl<C: Responders> HostCore<C> {
 
     /// Offers batches to the engine. Returns whether it accepted any.
     fn offer(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
+        self.batcher.upgrade.review(&self.state, &self.engine);
         if !self.can_advance() || self.condition().awaits_snapshot() {
             return false;
         }
         self.pool.pace.set_peers(self.status.has_others());
         self.batcher.allowance = self.integrity.allowance(&self.state);
-        let Self { batcher, engine, log, pool, reads, state, clock, .. } = self;
+        if self.batcher.upgrade.hold.cause().is_some() {
+            self.batcher.allowance.batches = 0;
+        }
+        let Self { batcher, engine, log, pool, state, clock, .. } = self;
         batcher.durable(now, log.durable(), engine);
-        let offered = batcher.offer(now, engine, pool, &mut reads.markers, state, clock);
+        let offered = batcher.offer(now, engine, pool, state, clock);
         if offered {
             self.settle(now, effects);
             self.batcher.written(self.engine.last_seq());
@@ -470,7 +468,6 @@ impl<C: Responders> HostCore<C> {
         self.subscriptions.applied(batch.position, &mut batch.accepted, replies, &self.state);
         self.observe_log_time(now, batch.after.log_time, batch.is_remote);
         self.checkpoints.applied(now, index, mark, [batch.before, batch.after]);
-        self.reads.applied(Placed { index, tag: entry.tag });
         Input::Applied { index, state: batch.history }
     }
 
@@ -560,6 +557,9 @@ impl<C: Responders> HostCore<C> {
         {
             self.engine.queue(step_down);
         }
+        if self.batcher.upgrade.hold.is_active() {
+            self.yield_to_older_member(now);
+        }
         if let Some(oversized) = &mut self.engine.oversized {
             if !std::mem::replace(&mut oversized.is_logged, true) {
                 let Status { group, node, driver, .. } = &self.status;
@@ -572,6 +572,14 @@ impl<C: Responders> HostCore<C> {
             && !self.condition().awaits_snapshot()
         {
             self.status.check_ready(self.state.applied(), &mut effects.events);
+        }
+    }
+
+    #[cold]
+    fn yield_to_older_member(&mut self, now: Now) {
+        let older = self.batcher.upgrade.hold.successors(now, self.status.leads_others());
+        if let Some(to) = older.into_iter().find(|node| self.status.is_ready_successor(*node)) {
+            self.engine.queue(Administration::internal(Admin::Transfer(to)));
         }
     }
 

@@ -4,10 +4,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_driver_api::{LogWrite, StateHash};
+use quorate_replicator::application::Review;
+use quorate_replicator::own_disk::Export;
 use quorate_replicator::{CheckpointPairs, Event, NodeId, Pair};
 use quorate_storage::{CheckpointMeta, CheckpointWrite, Index};
 
 use crate::calls::responders::{Answer, Responders};
+use crate::integrity::Note;
+use crate::job::MachineJob;
 use crate::peers::peer_set::MemberList;
 use crate::peers::wire::Packet;
 use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
@@ -18,6 +22,8 @@ use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId}
 /// each list.
 #[derive(Debug)]
 pub struct Effects<C: Responders> {
+    /// A changed note. Store it before any other effect of the turn.
+    pub note: Option<Box<Note>>,
     /// Log writes. Report their completion with `HostCore::durable`.
     pub writes: Vec<LogWrite>,
     /// Packets to send now. The shell need not retransmit lost packets.
@@ -47,11 +53,19 @@ pub struct Effects<C: Responders> {
     pub evidence: Vec<Bytes>,
     /// Events to publish.
     pub events: Vec<Event>,
+    /// A job to run. Report its result with `HostCore::job_finished`.
+    pub job: Option<MachineJob>,
+    /// Whether to check if the operator has approved skipping a step. Report the result with
+    /// `HostCore::set_approval`.
+    pub reads_approval: bool,
+    /// Whether to call `HostCore::rewind`, and to drop the pairs of a rejected checkpoint.
+    pub rewinds: bool,
 }
 
 impl<C: Responders> Default for Effects<C> {
     fn default() -> Self {
         Self {
+            note: None,
             writes: Vec::new(),
             sends: Vec::new(),
             answers: Vec::new(),
@@ -66,6 +80,9 @@ impl<C: Responders> Default for Effects<C> {
             members: None,
             evidence: Vec::new(),
             events: Vec::new(),
+            job: None,
+            reads_approval: false,
+            rewinds: false,
         }
     }
 }
@@ -133,6 +150,11 @@ pub struct CheckpointJob {
     pub machine: CheckpointPairs,
     /// The session table's changes since the last checkpoint.
     pub host: CheckpointPairs,
+    /// The export of a database that belongs to this checkpoint.
+    pub export: Option<Export>,
+    /// Check this after reading the pairs. If it has failed, keep the pairs for the next
+    /// checkpoint, and call `HostCore::checkpoint_rejected`.
+    pub review: Option<Review>,
 }
 
 impl CheckpointJob {

@@ -132,6 +132,8 @@ impl HandOver {
             own,
             machine,
             host,
+            export: None,
+            review: None,
         };
         let export = PendingExport(export);
         Ok(Self { node, job, export, state: inheritance, missing, left_behind })

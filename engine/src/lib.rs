@@ -24,13 +24,13 @@ mod checkpoints;
 mod config;
 mod core;
 mod database;
-mod deprecated;
 mod effects;
 mod engine_loop;
 mod frames;
 mod hand_over;
 mod integrity;
 mod job;
+mod legacy;
 mod log;
 mod meter;
 mod panics;
@@ -56,7 +56,6 @@ pub use core::HostCore;
 pub use database::{
     OpenDatabase, Stamp, holds_export, install_export, store_export, store_position,
 };
-pub use deprecated::*;
 pub use effects::{CheckpointJob, Effects, Fetch, FetchFor, Fetched, Sent};
 pub use frames::content::PayloadHash;
 pub use frames::hashed_frame::HashedFrame;
@@ -95,7 +94,6 @@ pub use stores::{GroupStores, Stores, StoresConfig};
 pub use subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 #[doc(hidden)]
 pub use {
-    core::Duties,
     job::{FinishedJob, MachineJob},
     state::skip::Skip,
 };

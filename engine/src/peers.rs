@@ -1,6 +1,7 @@
 //! The other nodes: which of them exist and run, their protocol versions, and the packets to them.
 
 pub(crate) mod announcement;
+pub(crate) mod hold;
 pub(crate) mod liveness;
 pub(crate) mod oversized;
 pub(crate) mod peer_set;

@@ -37,6 +37,7 @@ use crate::checkpoints::compaction::{Extent, Piece};
 use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::frames::content::{Content, PayloadHash};
 use crate::frames::hashed_frame::HashedFrame;
+use crate::legacy;
 use crate::panics::catch_panic;
 use crate::start::StoredCheckpoint;
 use crate::state::frame_outcome::FrameOutcome;
@@ -171,7 +172,7 @@ fn decode_metadata(metadata: &[u8]) -> Result<(ProtocolVersion, StateMetadata), 
         RestoreError::new(format!(
             "the checkpoint has format {version}, but this program reads formats {} to {}; use the \
              program that wrote it",
-            metadata_version(ProtocolVersion::V1),
+            metadata_version(legacy::FIRST),
             metadata_version(ProtocolVersion::NEWEST),
         ))
     })?;
@@ -217,7 +218,7 @@ impl GroupState {
             forked_at: None,
             departure: Default::default(),
             group,
-            protocol: ProtocolVersion::V1,
+            protocol: legacy::FIRST,
             epoch,
             began: None,
             timeline: Timeline::FIRST,
@@ -341,7 +342,7 @@ impl GroupState {
         self.history.extend(protocol, epoch, index, log_time, frame_outcomes, &self.outcomes);
         // Only the random session ids of frames make the hash differ between clusters.
         if self.history_id.is_none()
-            && protocol >= ProtocolVersion::V6
+            && !legacy::lacks_history_id(protocol)
             && !self.frame_outcomes.is_empty()
         {
             self.history_id = self.history.hash().first_chunk().copied().map(HistoryId::new);
@@ -443,7 +444,7 @@ impl GroupState {
     pub(crate) fn begin_timeline(&mut self, timeline: Timeline) -> Result<(), String> {
         self.machine.check_timeline(&timeline)?;
         (self.timeline, self.history_id) = (timeline, None);
-        self.raise_protocol(ProtocolVersion::V4);
+        self.raise_protocol(ProtocolVersion::OLDEST_PROPOSED);
         // Nodes of two timelines then never agree on a hash, even before their next frames.
         let forked = [&self.history.hash()[..], &msgpack::encode(&timeline)].concat();
         self.history = History::new(self.applied(), blake3::hash(&forked).into());
@@ -657,9 +658,8 @@ impl GroupState {
     /// local hash at that index is not retained, which happens only just after a restore.
     pub(crate) fn check_witness(&mut self, witness: &HistoryHash) -> bool {
         match self.history.at(witness.index) {
-            // Before version 5, no majority has confirmed the hash, so a match proves only that
-            // this node agrees with the proposer.
-            Some(hash) if hash == witness.history && self.protocol < ProtocolVersion::V5 => {}
+            // Such a match proves only that this node agrees with the proposer.
+            Some(hash) if hash == witness.history && legacy::lacks_confirmation(self.protocol) => {}
             Some(hash) if hash == witness.history => {
                 self.witnessed = self.witnessed.max(witness.index)
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_driver_api::{
     BatchEncoder, BatchHead, Demand, Engine, EngineStatus, HistoryHash, Input, Now, Output, Placed,
+    ProtocolVersion,
 };
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Frame, FrameId, GroupId, LogTime, NodeId, Outcomes,
@@ -67,7 +68,12 @@ pub(crate) const fn entry(index: Index, body: Body) -> Entry {
 /// Returns a batch with frame 1, from a proposer with the given history.
 pub(crate) fn batch(history: HistoryHash) -> Body {
     let head = BatchHead { log_time: LogTime::ZERO, witness: history };
-    Body::Frames(BatchEncoder::default().encode(&head, [&frame(1).frame].into_iter()))
+    Body::Frames(BatchEncoder::default().encode(
+        ProtocolVersion::NEWEST,
+        &head,
+        None,
+        [&frame(1).frame].into_iter(),
+    ))
 }
 
 /// Returns the state after `applied` empty batches.

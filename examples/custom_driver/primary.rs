@@ -49,8 +49,8 @@ pub struct Settings {}
 
 impl EngineDriver for Primary {
     const NAME: &'static str = "primary";
-    const CAPABILITIES: Option<Capabilities> =
-        Some(Capabilities::new(Tolerance::Crashes, &[Capability::Repair, Capability::TakeOver]));
+    const CAPABILITIES: Capabilities =
+        Capabilities::new(Tolerance::Crashes, &[Capability::Repair, Capability::TakeOver]);
     type Config = Settings;
 
     fn open(

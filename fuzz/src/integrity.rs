@@ -15,8 +15,8 @@ use quorate_engine::{
 };
 use quorate_replicator::application::{Application, Culprit, Digests, Review, Step};
 use quorate_replicator::{
-    ApplicationHooks, Batch, CheckpointPairs, CheckpointReader, GroupId, LogTime, NodeId, Outcomes,
-    RestoreError, Role, StateMachine,
+    ApplicationHooks, Batch, Capabilities, CheckpointPairs, CheckpointReader, GroupId, LogTime,
+    NodeId, Outcomes, RestoreError, Role, StateMachine, Tolerance,
 };
 use quorate_storage::{Body, Entry, Recovered, Tag};
 
@@ -116,8 +116,10 @@ impl Replica {
             log: Recovered::default(),
         };
         let config = CoreConfig::new(GroupId::new(0), NodeId::new(1));
-        let opened =
-            HostCore::open(config, &Feeder { trusts_peers, last: 0 }, &(), start, Now::ZERO);
+        let opened = match trusts_peers {
+            true => HostCore::open(config, &Feeder::<true> { last: 0 }, &(), start, Now::ZERO),
+            false => HostCore::open(config, &Feeder::<false> { last: 0 }, &(), start, Now::ZERO),
+        };
         let mut core = opened.expect("a core opens without data");
         core.enable_notes(note.clone());
         Self { core, effects: Effects::default(), now: Now::ZERO, note, sent: Vec::new() }
@@ -144,7 +146,7 @@ impl Replica {
     fn turn(&mut self) {
         let Self { core, effects, now, .. } = self;
         while core.turn(*now, effects) {}
-        if let Some(note) = core.take_duties(effects).note {
+        if let Some(note) = effects.note.take() {
             core.set_approval(note.panic.as_ref().map(|panic| panic.skip.position));
             self.note = *note;
         }
@@ -163,16 +165,17 @@ impl Replica {
 
 /// An engine that decides its next batch whenever the core says that it waits.
 #[derive(Clone, Debug)]
-struct Feeder {
-    trusts_peers: bool,
+struct Feeder<const TRUSTS_PEERS: bool> {
     last: u64,
 }
 
 /// The index of the last batch, at which [`Faulty`] panics. A batch has its index as its time.
 const PANICS_AT: u64 = 3;
 
-impl EngineDriver for Feeder {
+impl<const TRUSTS_PEERS: bool> EngineDriver for Feeder<TRUSTS_PEERS> {
     const NAME: &'static str = "feeder";
+    const CAPABILITIES: Capabilities =
+        Capabilities::new(if TRUSTS_PEERS { Tolerance::Crashes } else { Tolerance::Lies }, &[]);
     type Config = ();
 
     fn open(&self, (): &(), _: Opening, _: &mut Output) -> Result<Box<dyn Engine>, String> {
@@ -180,7 +183,7 @@ impl EngineDriver for Feeder {
     }
 }
 
-impl Engine for Feeder {
+impl<const TRUSTS_PEERS: bool> Engine for Feeder<TRUSTS_PEERS> {
     fn step(&mut self, _: Now, input: engine::Input, out: &mut Output) {
         if !matches!(input, engine::Input::Waiting) || self.last == PANICS_AT {
             return;
@@ -189,7 +192,7 @@ impl Engine for Feeder {
         // No node can check a hash at this index.
         let witness = HistoryHash { index: PANICS_AT, history: [0; 32] };
         let head = BatchHead { log_time: LogTime::from_ms(self.last), witness };
-        let batch = BatchEncoder::default().encode_as(ProtocolVersion::V5, &head, [].iter());
+        let batch = BatchEncoder::default().encode(ProtocolVersion::V5, &head, None, [].iter());
         let body = Body::Frames(batch);
         let entry = Entry { index: self.last, tag: Tag::ZERO, head: Bytes::new(), body };
         let what = Deliver::Batch { entry, mark: Bytes::new(), proof: Bytes::new() };
@@ -211,10 +214,6 @@ impl Engine for Feeder {
         status.members = (1..=3).map(NodeId::new).collect();
         status.proposer = Some(NodeId::new(2));
         status
-    }
-
-    fn trusts_majority(&self) -> bool {
-        self.trusts_peers
     }
 }
 

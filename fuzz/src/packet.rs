@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_engine::engine::{Admin, Message};
 use quorate_engine::{
-    BatchEncoder, BatchHead, DecodedBatch, Forward, HistoryHash, MemberList, Packet, Refusal,
-    Refused,
+    BatchEncoder, BatchHead, DecodedBatch, Forward, HistoryHash, MemberList, Packet,
+    ProtocolVersion, Refusal, Refused,
 };
 use quorate_replicator::{
     AdminError, CallSignature, Frame, FrameId, GroupId, LogTime, Member, MemberChange, MemberRole,
@@ -24,7 +24,7 @@ pub(crate) fn packet(bytes: &[u8]) {
 
 pub(crate) fn batch(bytes: &[u8]) {
     round_trip(bytes, DecodedBatch::decode, |batch| {
-        BatchEncoder::default().encode(&batch.head, batch.frames.iter())
+        BatchEncoder::default().encode(ProtocolVersion::V1, &batch.head, None, batch.frames.iter())
     });
 }
 
@@ -66,7 +66,9 @@ pub(crate) fn batches() -> Vec<Vec<u8>> {
     let frames = [frame(1, "acme/orders"), frame(2, "acme/users"), frame(3, "acme/orders")];
     let witness = HistoryHash { index: 3, history: [9; 32] };
     let head = BatchHead { log_time: LogTime::from_ms(77), witness };
-    let encode = |frames: &[Frame]| BatchEncoder::default().encode(&head, frames.iter()).to_vec();
+    let encode = |frames: &[Frame]| {
+        BatchEncoder::default().encode(ProtocolVersion::V1, &head, None, frames.iter()).to_vec()
+    };
     let mut signed = frames.clone();
     let (key, signature) = (Bytes::from_static(&[1; 32]), Bytes::from_static(&[2; 64]));
     signed[0].signed = Some(Box::new(CallSignature { frames: 2, key, signature }));

@@ -15,7 +15,7 @@ pub(crate) trait ConfiguredDriver {
     fn name(&self) -> &'static str;
 
     /// See [`EngineDriver::CAPABILITIES`].
-    fn capabilities(&self) -> Option<Capabilities>;
+    fn capabilities(&self) -> Capabilities;
 
     /// Opens an engine only to ask it something. Its output is discarded.
     fn probe(
@@ -64,7 +64,7 @@ impl<D: EngineDriver> ConfiguredDriver for Configured<'_, D> {
         D::NAME
     }
 
-    fn capabilities(&self) -> Option<Capabilities> {
+    fn capabilities(&self) -> Capabilities {
         D::CAPABILITIES
     }
 

@@ -121,26 +121,12 @@ impl<D: EngineDriver> Hosted<D> {
     /// The directory must have no data. It becomes usable only after the restored state has given
     /// the recorded history hashes. `machine` creates an empty state machine for a group.
     ///
+    /// `other_outcomes` is the consent of [`SwitchOptions::accept_other_outcomes`].
+    ///
     /// # Errors
     ///
     /// Returns the first problem. Nothing is restored then.
     pub fn restore(
-        &self,
-        config: &D::Config,
-        env: &Env,
-        machine: MakeMachine<'_>,
-        input: RestoreInput<'_>,
-    ) -> Result<RestoreReport, OpenError> {
-        self.restore_accepting(config, env, machine, input, None)
-    }
-
-    /// Like [`restore`](Self::restore), with the consent of
-    /// [`SwitchOptions::accept_other_outcomes`].
-    ///
-    /// # Errors
-    ///
-    /// As `restore`.
-    pub fn restore_accepting(
         &self,
         config: &D::Config,
         env: &Env,

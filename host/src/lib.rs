@@ -29,7 +29,6 @@
 
 mod calls;
 mod config;
-mod deprecated;
 mod disk;
 mod driver;
 mod hosted;
@@ -40,7 +39,6 @@ mod start;
 mod threads;
 
 pub use config::HostConfig;
-pub use deprecated::*;
 pub use disk::damage::damaged_node::DamagedNode;
 pub use disk::databases::MakeMachine;
 #[doc(hidden)]

@@ -221,16 +221,15 @@ impl Rounds {
         while let Some(due) = self.links.pop_due() {
             self.schedule.wake(due.number() as usize);
         }
-        let duties = slot.core.take_duties(&slot.effects);
-        if duties.reads_approval {
+        if std::mem::take(&mut slot.effects.reads_approval) {
             let approval = self.notes.approval(id);
             slot.core.set_approval(approval);
             again |= approval.is_some();
         }
-        let note = duties.note.as_deref();
+        let note = slot.effects.note.take();
         // Lost entries in one group stop all groups, because they share the disk.
-        let lost_entries = note.and_then(|note| note.lost_entries.clone());
-        if let Some(Err(error)) = note.map(|note| self.notes.write(id, note)) {
+        let lost_entries = note.as_ref().and_then(|note| note.lost_entries.clone());
+        if let Some(Err(error)) = note.map(|note| self.notes.write(id, &note)) {
             // Drop the answers and chunks: the stored note may still say that this node has never
             // completed their batch. A job of this turn still runs, but the stopped core discards
             // its result.
@@ -245,7 +244,7 @@ impl Rounds {
         self.meter.turn(now, group, slot, &mut status_cache.metrics);
         drop(status_cache);
         if let Some(cause) =
-            self.perform(now, group, duties).err().map(|it| it.to_string()).or(lost_entries)
+            self.perform(now, group).err().map(|it| it.to_string()).or(lost_entries)
         {
             self.fail_all(&cause);
         } else if again {

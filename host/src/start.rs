@@ -8,8 +8,8 @@ use std::sync::Arc;
 use quorate_engine::engine::RetainedLog;
 use quorate_engine::{Backlog, DecodedBatch, RecoveredCheckpoint, SharedLinks, Stamp, Start};
 use quorate_replicator::{
-    Capabilities, Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, Replicator,
-    StateMachine, Stateless, Timeline, Transport,
+    Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, Replicator, StateMachine,
+    Stateless, Timeline, Transport,
 };
 use quorate_storage::{Body, Entry, Group, Index, Scrubber};
 use tokio::runtime::Handle;
@@ -72,9 +72,9 @@ pub(crate) fn start(
     // The databases of a node in memory are temporary.
     let are_durable = has_databases && env.durability == Durability::Disk;
     let owners = if are_durable { &mut machines[..] } else { &mut [] };
-    let offers_repair = driver.capabilities().is_some_and(|it| it.offers(Capability::Repair));
+    let offers_repair = driver.capabilities().offers(Capability::Repair);
     let gets_snapshots = offers_repair && env.transport.is_some();
-    let may_lie = Capabilities::members_may_lie(driver.capabilities(), driver.name());
+    let may_lie = driver.capabilities().members_may_lie();
     let purpose = Purpose::Start(gets_snapshots.then_some(driver));
     let (opened, databases) = files::open(driver.name(), config, &env, name, owners, purpose)?;
     let (mut databases, reader) = (databases.into_iter(), opened.log.reader());
@@ -355,7 +355,7 @@ fn check_transport(env: &Env) -> Result<(), OpenError> {
 
 fn check_added_groups(driver: &dyn ConfiguredDriver, config: &HostConfig) -> Result<(), OpenError> {
     let name = driver.name();
-    if config.added_groups == 0 || !Capabilities::members_may_lie(driver.capabilities(), name) {
+    if config.added_groups == 0 || !driver.capabilities().members_may_lie() {
         return Ok(());
     }
     let problem = format!(

@@ -48,11 +48,6 @@ pub trait Application {
         let _ = protocol;
     }
 
-    /// Returns what that checkpoint has, and the next one will lack.
-    fn dropped_fields(&self) -> Option<&DroppedFields> {
-        None
-    }
-
     /// Returns how this program differs from that checkpoint, for each type that it has activated.
     fn edits(&self) -> Vec<Edit> {
         Vec::new()
@@ -102,15 +97,6 @@ pub enum Step {
     Frame(u32),
     /// The deadline or the migration of a value, under a name that the machine chooses.
     Value(String),
-}
-
-/// Stored fields with content, which this program neither reads nor writes.
-#[derive(Clone, Debug)]
-pub struct DroppedFields {
-    /// A sentence that names the fields and their types.
-    pub description: String,
-    /// Whether each of these types has a newer version than in the checkpoint.
-    pub has_new_version: bool,
 }
 
 /// A step that has panicked.

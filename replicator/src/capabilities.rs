@@ -4,10 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The name of the driver whose members may lie. Up to release 0.1.2, drivers declared no
-/// capabilities, and were recognised by this name alone.
-const UNTRUSTED_NAME: &str = "quorum";
-
 /// The faults that a driver tolerates, and the optional features that it offers. Hosts and clients
 /// adapt their behaviour to this declaration.
 ///
@@ -83,11 +79,9 @@ impl Capabilities {
         useful.iter().copied().filter(move |it| !self.offers(*it))
     }
 
-    /// Returns whether members may lie, given a driver's declared capabilities and its name.
-    ///
-    /// If the driver declares none, this is `true` only for the name `quorum`.
-    pub fn members_may_lie(stated: Option<Self>, driver: &str) -> bool {
-        stated.map_or(driver == UNTRUSTED_NAME, |it| it.tolerance() == Tolerance::Lies)
+    /// Returns whether the driver assumes that members may [lie](Tolerance::Lies).
+    pub fn members_may_lie(self) -> bool {
+        self.tolerance() == Tolerance::Lies
     }
 }
 
@@ -127,11 +121,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn statement_outranks_the_name_and_an_unknown_one_is_not_trusted() {
-        let may_lie = Capabilities::members_may_lie;
-        assert!(may_lie(None, "quorum") && !may_lie(None, "other"));
-        assert!(may_lie(Some(Capabilities::new(Tolerance::Lies, &[])), "other"));
-        assert!(!may_lie(Some(Capabilities::new(Tolerance::Crashes, &[])), "quorum"));
-        assert!(may_lie(rmp_serde::from_slice(&[0x92, 9, 0]).unwrap(), "other"));
+    fn unknown_tolerance_is_not_trusted() {
+        assert!(Capabilities::new(Tolerance::Lies, &[]).members_may_lie());
+        assert!(!Capabilities::new(Tolerance::Crashes, &[]).members_may_lie());
+        assert!(rmp_serde::from_slice::<Capabilities>(&[0x92, 9, 0]).unwrap().members_may_lie());
     }
 }

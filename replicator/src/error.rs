@@ -239,10 +239,9 @@ pub enum ReadError {
         /// The namespace, and the group that this node waits for.
         problem: String,
     },
-    /// The cluster uses a protocol version below 6, or its driver does not identify its history.
+    /// The driver does not identify its history, or the group is still below protocol version 6.
     #[error(
-        "the history has no id; with a built-in driver, that needs protocol version 6, so upgrade \
-         and start all nodes, and remove node.protocol_max"
+        "the history has no id; with a built-in driver, it has one once all nodes are upgraded"
     )]
     NoHistoryId,
     /// A client that confirms answers has found too few validators that agree.

@@ -29,8 +29,6 @@
 
 #[doc(hidden)]
 pub mod application;
-#[deprecated(note = "use the `kind()` of the error, or `Denial::from_reason`")]
-pub mod denial_prefix;
 #[doc(hidden)]
 pub mod frozen_text;
 #[doc(hidden)]

@@ -283,6 +283,12 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     }
 }
 
+impl<M: StateMachine> From<M> for Box<dyn StateMachine> {
+    fn from(machine: M) -> Self {
+        Box::new(machine)
+    }
+}
+
 /// Hooks with which the host handles panics and nondeterminism of an application. A wrapper
 /// forwards them, and does not call them.
 pub type ApplicationHooks<'a> = &'a mut dyn Application;

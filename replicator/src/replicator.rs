@@ -417,45 +417,15 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// The timeout of methods that take none as an argument.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Candidate names per group when searching for a shard of each. Enough for `GROUPS_MAX` groups.
 const NAMES_TRIED: usize = 64;
 
 /// Convenience methods, implemented for every [`Replicator`].
 pub trait ReplicatorExt: Replicator {
-    /// Calls [`propose`](Replicator::propose) with a timeout of two seconds.
-    ///
-    /// # Errors
-    ///
-    /// As [`Replicator::propose`].
-    ///
-    /// # Cancel safety
-    ///
-    /// As [`Replicator::propose`].
-    fn propose_wait(
-        &self,
-        frame: Frame,
-    ) -> impl Future<Output = Result<Decision, ProposeError>> + Send {
-        self.propose(frame, PROPOSE_TIMEOUT)
-    }
-
-    /// Waits until the group of `shard` has replayed its log and passed a linearizable barrier.
-    ///
-    /// Returns false on a timeout or if the node has stopped. A node with a full disk counts as
-    /// ready, because it serves reads.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: it has no effect.
-    fn ready(&self, shard: &ShardKey, within: Duration) -> impl Future<Output = bool> + Send {
-        async move { self.read_barrier(shard, Consistency::Linearizable, within).await.is_ok() }
-    }
-
     /// Returns one shard key per group, in no particular order.
     ///
     /// Use them for operations that must run once per group. The shards need not contain data.
+    #[doc(hidden)]
     fn shard_of_each_group(&self) -> Vec<ShardKey> {
         let status = self.status();
         let groups = status.home_groups().len().clamp(1, GROUPS_MAX as usize);
@@ -474,6 +444,7 @@ pub trait ReplicatorExt: Replicator {
 
     /// Like [`shard_of_each_group`](Self::shard_of_each_group), for the
     /// [active groups](Status::active_groups) only.
+    #[doc(hidden)]
     fn shard_of_each_active_group(&self) -> Vec<ShardKey> {
         let mut shards = self.shard_of_each_group();
         if shards.last().is_some_and(|shard| shard.address().is_some()) {

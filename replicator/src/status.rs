@@ -140,7 +140,7 @@ impl Status {
 
     /// Returns whether the driver assumes that [members may lie](Capabilities::members_may_lie).
     pub fn members_may_lie(&self) -> bool {
-        Capabilities::members_may_lie(self.capabilities, &self.driver)
+        self.capabilities.is_some_and(Capabilities::members_may_lie)
     }
 
     /// Returns the [home groups](GroupId::of), which are all but the added ones.

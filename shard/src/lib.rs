@@ -144,6 +144,7 @@ mod client;
 mod cold;
 mod extension;
 mod group;
+mod legacy;
 mod machine;
 mod rows;
 mod shards;

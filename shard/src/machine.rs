@@ -16,9 +16,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Instant;
 
-use quorate_replicator::application::{
-    Application, Culprit, DroppedFields, Edit, ReadGate, Review,
-};
+use quorate_replicator::application::{Application, Culprit, Edit, ReadGate, Review};
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Moved, Outcomes,
@@ -555,9 +553,9 @@ impl StateMachine for ShardMachine {
         }
     }
 
-    fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
+    fn admits(&self, frame: &Frame, _protocol: u8) -> Result<(), String> {
         let operation = (&frame.shard, access::operation_of(&frame.payload));
-        admission::check(self.shards.registry(), &self.types.group, operation, protocol)
+        admission::check(self.shards.registry(), &self.types.group, operation)
     }
 
     fn is_essential(&self, frame: &Frame) -> bool {
@@ -692,10 +690,6 @@ impl Application for ShardMachine {
 
     fn restored_under(&mut self, protocol: u8) {
         self.types.restored_under = protocol;
-    }
-
-    fn dropped_fields(&self) -> Option<&DroppedFields> {
-        self.types.group.dropped.get()
     }
 
     fn edits(&self) -> Vec<Edit> {

@@ -273,7 +273,7 @@ impl Shards {
     /// Describes the fields of a restored checkpoint, or of a command, that this program drops.
     pub fn dropped_fields(&self) -> Option<String> {
         self.worlds().iter().find_map(|world| {
-            let stored = world.types().dropped.get().map(|it| &it.description);
+            let stored = world.types().dropped.get();
             let both = stored.into_iter().chain(world.types().ignored.get());
             both.cloned().reduce(|all, next| all + "; " + &next)
         })

@@ -549,7 +549,7 @@ impl<'t> Cluster<'t> {
             checker: machine.lies.is_none().then_some(&self.oracle.checker),
             forgets: votes.map_or((false, false), |votes| votes.forgets(machine.id)),
             is_unflushed: votes.is_some_and(Votes::is_unflushed),
-            protocol_max: self.upgrades.start(machine.id),
+            protocols: self.upgrades.start(machine.id),
         };
         match self.opens.open(begin, &machine.observations, machine.lies, local) {
             Ok(node) => {

@@ -16,7 +16,6 @@ use quorate_engine::{
     StoresConfig, SubscriptionEndReason, SubscriptionId, holds_export, store_export,
     store_position,
 };
-use quorate_replicator::own_disk::Export;
 use quorate_replicator::{
     Accepted, AdminError, Consistency, Cursor, Decision, Frame, FrameId, GroupId, GroupStatus,
     NodeId, OpenError, Position, ProposeError, ReadError, Scope, StateMachine, SubscribeError,
@@ -123,7 +122,7 @@ pub(crate) struct StartParams<'a> {
     pub(crate) forgets: (bool, bool),
     /// Whether to treat unflushed writes as durable.
     pub(crate) is_unflushed: bool,
-    pub(crate) protocol_max: ProtocolVersion,
+    pub(crate) protocols: std::ops::RangeInclusive<ProtocolVersion>,
 }
 
 /// A checkpoint's mark, and the decided log entries with their proofs.
@@ -137,7 +136,7 @@ pub(crate) struct Node {
     pub(crate) checkpoints: CheckpointStore,
     /// A checkpoint pinned by a long read, and the digest of its contents when it was pinned.
     pinned: Option<(Pin, u64)>,
-    job: Option<(CheckpointJob, Option<Export>)>,
+    job: Option<CheckpointJob>,
     machine_job: Option<MachineJob>,
     workload: Workload,
     /// Draws how many batches a job has time for.
@@ -286,7 +285,8 @@ impl Node {
         };
         core_config.checkpoint_log_bytes_max = 8 * settings.checkpoint_bytes;
         core_config.retain = Retain { bytes: settings.retain_bytes, age: Duration::ZERO };
-        core_config.protocol_max = start_params.protocol_max;
+        (core_config.protocol_min, core_config.protocol_max) =
+            start_params.protocols.clone().into_inner();
         core_config.forward = settings.forward;
         core_config.frames_in_flight_max = settings.frames_in_flight_max;
         core_config.sessions.idle_ms = settings.session_idle_ms;
@@ -422,7 +422,6 @@ impl Node {
 
     fn perform(&mut self) {
         let effects = std::mem::take(&mut self.effects);
-        let duties = self.core.take_duties(&effects);
         if !effects.writes.is_empty() {
             self.copies.written(&effects.writes);
             self.backlog.push_back(effects.writes);
@@ -446,9 +445,9 @@ impl Node {
         self.node_events.extend(effects.over.into_iter().map(|(_, over)| NodeEvent::Over(over)));
         self.fetches.extend(effects.fetches);
         if let Some(job) = effects.checkpoint {
-            self.job = Some((job, duties.export));
+            self.job = Some(job);
         }
-        if let Some(job) = duties.job {
+        if let Some(job) = effects.job {
             self.machine_job = Some(job);
         }
         self.seal = effects.seal.or(self.seal);
@@ -593,7 +592,8 @@ impl Node {
             }
             self.turn(now);
         }
-        let Some((job, export)) = self.job.take() else { return false };
+        let Some(mut job) = self.job.take() else { return false };
+        let export = job.export.take();
         let (index, write) = (job.index, job.into_write(self.reader.durable_lsn()));
         let stored = match export.map(|it| store_export(&self.checkpoints, &write, it, &|| false)) {
             Some(Ok(())) => {

@@ -438,7 +438,11 @@ impl<'a> Scenario<'a> {
             checker: Some(&self.oracle.checker),
             forgets: (false, false),
             is_unflushed: false,
-            protocol_max: if is_old { ProtocolVersion::V1 } else { ProtocolVersion::NEWEST },
+            protocols: if is_old {
+                ProtocolVersion::V1..=ProtocolVersion::V1
+            } else {
+                ProtocolVersion::OLDEST_PROPOSED..=ProtocolVersion::NEWEST
+            },
         };
         match self.drivers.open(self.kind, start_params, self.now) {
             Ok(mut node) => {

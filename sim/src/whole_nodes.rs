@@ -241,10 +241,7 @@ impl<'a> Cluster<'a> {
         let kv = Kv::new(Arc::new(session), &shards);
         let clients =
             self.groups().map(|it| Client::new(kv.clone(), it, readers.clone())).collect();
-        let _activator = match self.has_databases {
-            true => Activator::start_later(kv, drop),
-            false => Activator::start(kv, drop),
-        };
+        let _activator = Activator::start(kv, drop);
         self.running.insert(id, Node { replicator, clients, transport, _activator });
         Ok(())
     }

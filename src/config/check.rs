@@ -35,8 +35,12 @@ impl Config {
         if self.node.data_dir.as_os_str().is_empty() {
             return Err(self.problem_with("node.data_dir", "must name a directory"));
         }
-        if ProtocolVersion::from_number(self.node.protocol_max).is_none() {
-            let problem = format!("must be from 1 to {}", ProtocolVersion::NEWEST);
+        let (oldest, newest) = (ProtocolVersion::OLDEST_PROPOSED, ProtocolVersion::NEWEST);
+        if !(oldest.number()..=newest.number()).contains(&self.node.protocol_max) {
+            let problem = format!(
+                "must be at least {oldest} and at most {newest}; unset it on all nodes, after which \
+                 a rollback below version {oldest} needs a copy of the data"
+            );
             return Err(self.problem_with("node.protocol_max", problem));
         }
         if self.checkpoint.interval.is_zero() {

@@ -19,7 +19,7 @@ use crate::{Config, ConfigError, NodeError};
 /// The operations of a driver. Each reads the driver's table and the common settings from `config`.
 pub(super) trait Entry: Send + Sync {
     /// See [`EngineDriver::CAPABILITIES`].
-    fn capabilities(&self) -> Option<Capabilities>;
+    fn capabilities(&self) -> Capabilities;
 
     /// Adds the driver to the registry that opens a node.
     fn register(&self, config: &Config, host: HostConfig, registry: Registry) -> Registry;
@@ -85,7 +85,7 @@ impl<D: EngineDriver> Factory<D> {
 }
 
 impl<D: EngineDriver> Entry for Factory<D> {
-    fn capabilities(&self) -> Option<Capabilities> {
+    fn capabilities(&self) -> Capabilities {
         D::CAPABILITIES
     }
 
@@ -146,7 +146,7 @@ impl<D: EngineDriver> Entry for Factory<D> {
         input: RestoreInput<'_>,
         accepted: Option<&str>,
     ) -> Result<RestoreReport, NodeError> {
-        Ok(self.hosted(config).restore_accepting(
+        Ok(self.hosted(config).restore(
             &Self::table(config)?,
             &env(config),
             machine,

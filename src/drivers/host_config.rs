@@ -23,7 +23,7 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.forward = node.forward;
     // Opening refuses an unknown version. Other commands must not raise the version by mistake.
     host.protocol_max =
-        ProtocolVersion::from_number(node.protocol_max).unwrap_or(ProtocolVersion::V1);
+        ProtocolVersion::from_number(node.protocol_max).unwrap_or(ProtocolVersion::OLDEST_PROPOSED);
     host.create_if_missing = node.create_if_missing;
     host.consent.clone_from(&node.consent);
     host.scrub_interval = node.scrub_interval;

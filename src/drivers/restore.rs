@@ -3,15 +3,18 @@
 use quorate_host::{MakeMachine, RestoreInput, RestoreReport};
 use quorate_replicator::{ClusterId, SessionId};
 
-use super::Drivers;
+use super::{Drivers, or_built_in};
 use crate::{Config, NodeError};
 
 impl Drivers {
     /// Creates the data directory of `config` from a backup, with the configured driver.
     ///
     /// The crate `quorate-backup` reads backups, and calls this. The node becomes the only voter,
-    /// and positions start a new epoch. `machine` creates an empty state machine for a group. The
-    /// call blocks until the restore is done.
+    /// and positions start a new epoch. The call blocks until the restore is done.
+    ///
+    /// `machine` creates an empty state machine for a group. `None` stands for the built-in store
+    /// with the standard services. `other_outcomes` accepts the difference that an earlier error
+    /// has named.
     ///
     /// # Errors
     ///
@@ -21,21 +24,7 @@ impl Drivers {
         &self,
         config: &Config,
         input: RestoreInput<'_>,
-        machine: MakeMachine<'_>,
-    ) -> Result<RestoreReport, NodeError> {
-        self.restore_accepting(config, input, machine, None)
-    }
-
-    /// Like [`restore`](Self::restore), and accepts the other outcomes that its error has named.
-    ///
-    /// # Errors
-    ///
-    /// As `restore`.
-    pub fn restore_accepting(
-        &self,
-        config: &Config,
-        input: RestoreInput<'_>,
-        machine: MakeMachine<'_>,
+        machine: Option<MakeMachine<'_>>,
         other_outcomes: Option<&str>,
     ) -> Result<RestoreReport, NodeError> {
         self.checked_registry(config)?;
@@ -47,6 +36,7 @@ impl Drivers {
             let random = SessionId::random().map_err(NodeError::Random)?;
             config.node.cluster = ClusterId::new(random.bytes()).to_string();
         }
-        self.entry(&config.driver.kind).restore(&config, machine, input, other_outcomes)
+        let machine = or_built_in(machine, &config);
+        self.entry(&config.driver.kind).restore(&config, &machine, input, other_outcomes)
     }
 }

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use quorate_host::{GroupSwitched, MakeMachine, SwitchError, SwitchOptions, data_dir_info};
 use quorate_replicator::{Capabilities, GroupId, NodeId, OpenError, ReadError, StateMachine};
+use quorate_shard::Shards;
 use quorate_shard::kv::Namespace;
-use quorate_shard::{Shards, ShardsBuilder};
 
-use super::Drivers;
 use super::entry::Entry;
-use crate::{Config, NodeError, services};
+use super::{Drivers, or_built_in};
+use crate::{Config, NodeError};
 
 /// The result of a driver switch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,19 @@ pub struct SwitchReport {
 }
 
 impl Drivers {
-    /// Like [`builtin::switch`](crate::builtin::switch), between any two drivers in the list.
+    /// Converts the data directory of a stopped node to the driver `to`.
+    ///
+    /// All records, revisions and sessions are preserved. The node becomes the only voting member,
+    /// and positions start a new epoch. The previous driver is read from the directory, regardless
+    /// of `driver.kind`.
+    ///
+    /// `machine` creates an empty state machine for a group. `None` stands for the built-in store
+    /// with the standard services. For further types, services or rules, add them to
+    /// [`offline_shards`](crate::builtin::offline_shards).
+    ///
+    /// The switch first backs up the directory, and compares the converted state with the original
+    /// before activating it. The call blocks until the switch is done. If the process is killed,
+    /// the directory is either unchanged or fully converted.
     ///
     /// The new driver must implement `EngineDriver::inherit`. The old one must implement
     /// `Engine::knows_all`, unless `options` has [`SwitchOptions::from_this_replica`].
@@ -40,52 +52,39 @@ impl Drivers {
     /// # Errors
     ///
     /// After an error the directory is unchanged, unless the message says otherwise.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// use quorate::builtin::{SwitchOptions, drivers};
+    /// use quorate::{Config, Node, Stateless};
+    ///
+    /// # let directory = tempfile::tempdir()?;
+    /// let config = Config::in_dir(directory.path().join("n1"));
+    /// Node::open_with(config.clone(), Stateless).await?.close().await?;
+    /// # if cfg!(feature = "raft") {
+    /// let options = SwitchOptions::default();
+    /// let report = drivers().switch(&config, "raft", &options, Some(&|_| Box::new(Stateless)))?;
+    /// assert_eq!((report.from, report.to), ("local", "raft"));
+    /// # }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn switch(
         &self,
         config: &Config,
         to: &str,
         options: &SwitchOptions,
+        machine: Option<MakeMachine<'_>>,
     ) -> Result<SwitchReport, NodeError> {
-        self.switch_extended(config, to, options, &|shards| shards)
-    }
-
-    /// Like [`switch`](Self::switch), with the standard services and what `extend` adds to them.
-    ///
-    /// # Errors
-    ///
-    /// See [`switch`](Self::switch).
-    pub fn switch_extended(
-        &self,
-        config: &Config,
-        to: &str,
-        options: &SwitchOptions,
-        extend: &dyn Fn(ShardsBuilder) -> ShardsBuilder,
-    ) -> Result<SwitchReport, NodeError> {
-        self.switch_with(config, to, options, &|_| {
-            Box::new(extend(services::offline_shards(config)).build().0)
-        })
-    }
-
-    /// Like [`switch`](Self::switch), for a custom state machine or custom shard services.
-    ///
-    /// `machine` creates an empty state machine for a group.
-    ///
-    /// # Errors
-    ///
-    /// See [`switch`](Self::switch).
-    pub fn switch_with(
-        &self,
-        config: &Config,
-        to: &str,
-        options: &SwitchOptions,
-        machine: MakeMachine<'_>,
-    ) -> Result<SwitchReport, NodeError> {
-        let tracked = TrackedMachines::default();
+        let (machine, tracked) = (or_built_in(machine, config), TrackedMachines::default());
         self.run(config, to, options, &|group| tracked.track(group, machine(group)), &tracked)
     }
 
     fn members_may_lie(&self, driver: &str) -> bool {
-        Capabilities::members_may_lie(self.capabilities(driver), driver)
+        self.capabilities(driver).is_some_and(Capabilities::members_may_lie)
     }
 
     /// Checks that the list has `to` and the directory's current driver, and returns the latter.

@@ -2,34 +2,30 @@
 
 use quorate_host::{MakeMachine, VerifyReport};
 
-use super::Drivers;
+use super::{Drivers, or_built_in};
 use crate::revocations::Revocations;
-use crate::{Config, NodeError, services};
+use crate::{Config, NodeError};
 
 impl Drivers {
-    /// Like [`builtin::verify`](crate::builtin::verify), for a directory of any driver in the list.
+    /// Verifies a data directory without modifying it or starting the node.
+    ///
+    /// Checks every log record and checkpoint pair, and that replaying the log reproduces the
+    /// recorded history hashes.
+    ///
+    /// `machine` creates an empty state machine for a group. `None` stands for the built-in store
+    /// with the standard services.
     ///
     /// # Errors
     ///
     /// Returns the first problem, with its location and how to fix it.
-    pub fn verify(&self, config: &Config) -> Result<Vec<VerifyReport>, NodeError> {
-        self.verify_with(config, &|_| Box::new(services::offline_shards(config).build().0))
-    }
-
-    /// Like [`verify`](Self::verify), for a custom state machine or custom shard services.
-    ///
-    /// `machine` creates an empty state machine for a group.
-    ///
-    /// # Errors
-    ///
-    /// See [`verify`](Self::verify).
-    pub fn verify_with(
+    pub fn verify(
         &self,
         config: &Config,
-        machine: MakeMachine<'_>,
+        machine: Option<MakeMachine<'_>>,
     ) -> Result<Vec<VerifyReport>, NodeError> {
         self.checked_registry(config)?;
-        let reports = self.entry(&config.driver.kind).verify(config, machine)?;
+        let machine = or_built_in(machine, config);
+        let reports = self.entry(&config.driver.kind).verify(config, &machine)?;
         Revocations::load(config, None, None)?;
         #[cfg(feature = "quic")]
         crate::life::Stored::read(config)?;

@@ -160,24 +160,7 @@ impl<S: ?Sized> Node<S> {
     }
 
     /// Like [`close`](Self::close), and reports which nodes took over the leadership.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), quorate::Error> {
-    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
-    /// let report = node.close_with_report().await?;
-    /// // A single node has no voter to transfer its groups to.
-    /// assert!(report.transfers.is_empty());
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// See [`close`](Self::close).
-    ///
-    /// # Cancel safety
-    ///
-    /// See [`close`](Self::close).
+    #[doc(hidden)]
     pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
         let Self { replicator, transport, locks, clock, cooler, activator, .. } = self;
         activator.iter().for_each(Activator::stop);

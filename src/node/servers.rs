@@ -89,13 +89,6 @@ impl<S: ?Sized> Node<S> {
         self.problems.reports.set(kind, message);
     }
 
-    /// Former name of [`Self::network_status`].
-    #[deprecated(note = "renamed to `network_status`")]
-    #[cfg(feature = "quic")]
-    pub fn quic_status(&self) -> Result<crate::NetworkStatus, NodeError> {
-        self.network_status()
-    }
-
     /// Returns a client of the built-in store that holds the access rules and type versions of a
     /// custom machine. Only a database, and a machine that wraps the built-in store, have one.
     #[doc(hidden)]

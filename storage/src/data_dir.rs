@@ -20,7 +20,6 @@ mod coverage;
 mod emptying;
 mod error;
 mod files;
-mod keeping;
 mod manifest;
 mod mending;
 mod remains;

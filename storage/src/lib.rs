@@ -17,7 +17,6 @@ mod planted;
 
 mod checkpoint;
 mod data_dir;
-mod deprecated;
 mod disk;
 mod hash;
 mod inventory;
@@ -49,7 +48,7 @@ pub use layout::{CHECKPOINT_DIR, LOG_DIR};
 pub use log::fuzzing;
 pub use log::{
     Health, Log, LogConfig, LogError, LogFeed, LogLimit, LogMode, LogQueue, LogReader, LogSpace,
-    LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare, StallDetector,
+    LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare,
 };
 pub use record::{Body, Entry, Group, Index, Record, Recovered, Seq, Tag};
 #[doc(hidden)]

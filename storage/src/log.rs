@@ -38,7 +38,6 @@ mod scrub;
 mod shared;
 mod space;
 mod spares;
-mod stall;
 mod thread;
 mod usage;
 
@@ -56,7 +55,6 @@ pub use reader::LogReader;
 pub(crate) use salvage::ExaminedLog;
 pub(crate) use scrub::{LogScrub, SegmentScan};
 pub use space::LogSpace;
-pub use stall::StallDetector;
 pub use thread::{LogThread, OnDurable, OnFlush};
 pub use usage::{LogLimit, LogUsage, SegmentShare};
 

@@ -37,7 +37,7 @@ async fn cold_namespaces_of_all_groups_are_read_written_and_restored() {
         wait_until_all_are_cold(&node).await;
     }
     node.close().await.unwrap();
-    builtin::verify(&config).unwrap();
+    builtin::drivers().verify(&config, None).unwrap();
 
     let node = Node::open(config).await.unwrap();
     wait_until_all_are_cold(&node).await;

@@ -16,6 +16,7 @@ struct Custom;
 
 impl EngineDriver for Custom {
     const NAME: &'static str = "custom";
+    const CAPABILITIES: Capabilities = Local::CAPABILITIES;
     type Config = LocalConfig;
 
     fn check(&self, config: &LocalConfig) -> Result<(), String> {
@@ -42,6 +43,7 @@ struct Minimal;
 
 impl EngineDriver for Minimal {
     const NAME: &'static str = "minimal";
+    const CAPABILITIES: Capabilities = Capabilities::new(Tolerance::SingleNode, &[]);
     type Config = ();
 
     fn open(&self, (): &(), opening: Opening, out: &mut Output) -> Result<Box<dyn Engine>, String> {
@@ -55,7 +57,7 @@ struct Wary;
 
 impl EngineDriver for Wary {
     const NAME: &'static str = "wary";
-    const CAPABILITIES: Option<Capabilities> = Some(Capabilities::new(Tolerance::Lies, &[]));
+    const CAPABILITIES: Capabilities = Capabilities::new(Tolerance::Lies, &[]);
     type Config = ();
 
     fn open(&self, (): &(), opening: Opening, out: &mut Output) -> Result<Box<dyn Engine>, String> {
@@ -92,18 +94,18 @@ async fn data_survives_a_switch_to_a_custom_driver_and_back() {
     let options = SwitchOptions::default();
     assert_eq!(replace(&local, "first").await, None);
 
-    let report = drivers().switch(&local, "custom", &options).unwrap();
+    let report = drivers().switch(&local, "custom", &options, None).unwrap();
     assert_eq!((report.from, report.to, report.namespaces[0].revision), ("local", "custom", 1));
     assert_eq!(replace(&custom, "second").await.as_deref(), Some("first"));
-    let verified = drivers().verify(&custom).unwrap().remove(0);
+    let verified = drivers().verify(&custom, None).unwrap().remove(0);
     assert!(verified.applied > report.groups[0].position.index, "{verified:?}");
 
-    let error = builtin::switch(&local, "local", &options).unwrap_err();
+    let error = builtin::drivers().switch(&local, "local", &options, None).unwrap_err();
     assert!(error.to_string().contains("has an unknown driver \"custom\""), "{error}");
-    let report = drivers().switch(&custom, "local", &options).unwrap();
+    let report = drivers().switch(&custom, "local", &options, None).unwrap();
     assert_eq!((report.from, report.to, report.namespaces[0].revision), ("custom", "local", 2));
     assert_eq!(replace(&local, "third").await.as_deref(), Some("second"));
-    builtin::verify(&local).unwrap();
+    builtin::drivers().verify(&local, None).unwrap();
 }
 
 #[tokio::test]
@@ -113,11 +115,11 @@ async fn corrupt_directory_of_a_custom_driver_is_neither_verified_nor_switched()
     // The second value keeps the first out of the last block, which could pass for a torn write.
     replace(&config, "a value to corrupt").await;
     replace(&config, "a later value").await;
-    drivers().verify(&config).unwrap();
+    drivers().verify(&config, None).unwrap();
 
     assert!(flip_a_bit_of(b"a value to corrupt", &config.node.data_dir) > 0);
-    let verified = drivers().verify(&config).map(drop);
-    let switched = drivers().switch(&config, "local", &SwitchOptions::default()).map(drop);
+    let verified = drivers().verify(&config, None).map(drop);
+    let switched = drivers().switch(&config, "local", &SwitchOptions::default(), None).map(drop);
     for result in [verified, switched] {
         assert!(matches!(result, Err(NodeError::Open(OpenError::Corrupt { .. }))), "{result:?}");
     }
@@ -143,8 +145,11 @@ async fn driver_that_cannot_inherit_leaves_the_directory_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     let config = config(directory.path(), "local");
     replace(&config, "first").await;
-    let error = drivers().switch(&config, "minimal", &SwitchOptions::default()).unwrap_err();
-    assert!(error.to_string().contains("`minimal` does not take over data"), "{error}");
+    let error = drivers().switch(&config, "minimal", &SwitchOptions::default(), None).unwrap_err();
+    assert!(
+        error.to_string().contains("driver minimal does not take over existing data"),
+        "{error}"
+    );
     assert!(!directory.path().join("n1.before-switch-1").exists());
     assert_eq!(replace(&config, "second").await.as_deref(), Some("first"));
 }
@@ -182,7 +187,7 @@ async fn repair_and_switch_change_nothing_where_the_driver_lacks_them() {
         assert!(error.to_string().contains("cannot repair this node"), "{error}");
         let mut options = SwitchOptions::default();
         options.allow_same_driver = true;
-        let error = drivers().switch(&config, "wary", &options).unwrap_err();
+        let error = drivers().switch(&config, "wary", &options, None).unwrap_err();
         assert!(matches!(error, NodeError::Open(OpenError::Config { .. })), "{error}");
         assert_eq!(replace(&config, "").await.unwrap(), "kept");
     }

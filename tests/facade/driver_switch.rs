@@ -1,6 +1,6 @@
 //! An application keeps its code and data across a driver switch.
 
-use quorate::builtin::{SwitchOptions, switch};
+use quorate::builtin::{SwitchOptions, drivers};
 use quorate::{Config, Node, NodeError};
 
 fn config(directory: &std::path::Path) -> Config {
@@ -14,13 +14,13 @@ async fn switch_rejects_unknown_omitted_and_current_drivers() {
     let directory = tempfile::tempdir().unwrap();
     let config = config(directory.path());
     Node::open(config.clone()).await.unwrap().close().await.unwrap();
-    let error = switch(&config, "paxos", &SwitchOptions::default()).unwrap_err();
+    let error = drivers().switch(&config, "paxos", &SwitchOptions::default(), None).unwrap_err();
     assert!(error.to_string().contains("unknown driver \"paxos\"; available drivers"), "{error}");
     if !cfg!(feature = "raft") {
-        let error = switch(&config, "raft", &SwitchOptions::default()).unwrap_err();
+        let error = drivers().switch(&config, "raft", &SwitchOptions::default(), None).unwrap_err();
         assert!(error.to_string().contains("rebuild with `--features raft`"), "{error}");
     }
-    let error = switch(&config, "local", &SwitchOptions::default()).unwrap_err();
+    let error = drivers().switch(&config, "local", &SwitchOptions::default(), None).unwrap_err();
     assert!(matches!(error, NodeError::Switch(_)), "{error}");
     assert!(!directory.path().join("n1.before-switch-1").exists());
 }
@@ -51,7 +51,7 @@ async fn switch_preserves_sessions_and_revisions() {
     let first = session.resume(attempt, LONG).await.unwrap();
     node.close().await.unwrap();
 
-    let report = switch(&config, "raft", &SwitchOptions::default()).unwrap();
+    let report = drivers().switch(&config, "raft", &SwitchOptions::default(), None).unwrap();
     assert_eq!(report.namespaces.len(), 1);
     let namespace = &report.namespaces[0];
     assert_eq!((namespace.revision, namespace.keys), (21, Some(6)));
@@ -95,14 +95,14 @@ async fn recovery_of_an_old_copy_continues_above_the_lost_writes() {
 
     let mut options = SwitchOptions::default();
     options.allow_same_driver = true;
-    let copy = switch(&config, "local", &options).unwrap().backup;
+    let copy = drivers().switch(&config, "local", &options, None).unwrap().backup;
     let node = Node::open(config.clone()).await.unwrap();
     let lost = [put(&node, &names[0]).await, put(&node, &names[1]).await];
     assert_eq!(lost, [2, 1], "a lossless switch does not jump");
     node.close().await.unwrap();
 
     (config.node.data_dir, options.from_this_replica) = (copy, true);
-    switch(&config, "local", &options).unwrap();
+    drivers().switch(&config, "local", &options, None).unwrap();
     let node = Node::open(config).await.unwrap();
     for (name, cursor) in names.iter().zip(lost) {
         let options = WatchOptions::default().after(WatchCursor::after(cursor)).within(LONG);

@@ -3,10 +3,9 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use quorate::builtin::{SwitchOptions, switch_with};
+use quorate::builtin::{SwitchOptions, drivers};
 use quorate::{
-    Config, Cursor, ErrorKind, Node, Position, ReadError, Scope, ShardKey, Stateless,
-    SubscribeError,
+    Config, Cursor, ErrorKind, Node, Position, Scope, ShardKey, Stateless, SubscribeError,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -30,7 +29,7 @@ fn durable(directory: &tempfile::TempDir) -> Config {
 }
 
 fn switch(config: &mut Config, to: &str, options: &SwitchOptions) {
-    switch_with(config, to, options, &|_| Box::new(Stateless)).unwrap();
+    drivers().switch(config, to, options, Some(&|_| Box::new(Stateless))).unwrap();
     config.driver.kind = to.into();
 }
 
@@ -70,7 +69,7 @@ async fn groups_without_frames_need_no_position_after_a_switch() {
     let node = Node::open_with(config.clone(), Stateless).await.unwrap();
     let last = accept(&node, &tasks(), b"").await;
     node.close().await.unwrap();
-    switch(&mut config, "raft", &SwitchOptions::default());
+    drivers().switch(&mut config, "raft", &SwitchOptions::default(), None);
 
     let node = Node::open_with(config, Stateless).await.unwrap();
     let mut shards = (0..).map(|it| ShardKey::new("acme", &it.to_string()).unwrap());
@@ -88,7 +87,7 @@ async fn groups_without_frames_need_no_position_after_a_switch() {
 }
 
 #[tokio::test]
-async fn history_id_begins_with_protocol_6_and_changes_only_with_the_history() {
+async fn history_id_changes_only_with_the_history() {
     let history_id = async |config: &Config| {
         let node = Node::open_with(config.clone(), Stateless).await.unwrap();
         let id = node.replicator().history_id(MINUTE).await;
@@ -98,17 +97,15 @@ async fn history_id_begins_with_protocol_6_and_changes_only_with_the_history() {
     };
     let directory = tempfile::tempdir().unwrap();
     let mut config = durable(&directory);
-    (config.node.cluster, config.node.protocol_max) = ("7".repeat(32), 5);
-    assert_eq!(history_id(&config).await, Err(ReadError::NoHistoryId));
-    config.node.protocol_max = 6;
+    config.node.cluster = "7".repeat(32);
     let first = history_id(&config).await.unwrap();
     assert_eq!(history_id(&config).await, Ok(first));
     let mut options = SwitchOptions::default();
-    switch(&mut config, "raft", &options);
+    drivers().switch(&mut config, "raft", &options, None);
     assert_eq!(history_id(&config).await, Ok(first));
 
     (options.from_this_replica, options.allow_same_driver) = (true, true);
-    switch(&mut config, "raft", &options);
+    drivers().switch(&mut config, "raft", &options, None);
     let recovered = history_id(&config).await.unwrap();
     assert_ne!(recovered, first);
     assert_eq!(history_id(&config).await, Ok(recovered));

@@ -9,7 +9,6 @@ mod cluster;
 mod cold;
 mod config;
 mod custom_driver;
-mod deprecated;
 mod driver_switch;
 mod error_kinds;
 #[cfg(all(feature = "raft", feature = "quic"))]

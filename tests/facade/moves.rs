@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::access::{Caller, Right};
-use quorate::builtin::{SwitchOptions, switch};
+use quorate::builtin::{SwitchOptions, drivers};
 use quorate::events::{Append, Appended, Place};
 use quorate::kv::{Op, OrgReadOptions, PutOptions, ReadOptions, Scan};
 use quorate::limits::FRAME_BYTES_MAX;
@@ -130,7 +130,7 @@ async fn recovery_gives_a_namespace_with_a_torn_move_one_owner() {
 
         let mut options = SwitchOptions::default();
         (options.from_this_replica, options.allow_same_driver) = (true, true);
-        switch(&config, "local", &options).unwrap();
+        drivers().switch(&config, "local", &options, None).unwrap();
         let node = Node::open(config).await.unwrap();
         let moves = Moves::new(node.kv().clone());
         for group in [ADDED, HOME, ADDED] {
@@ -178,7 +178,7 @@ async fn namespace_keeps_its_state_in_an_added_group_and_over_a_restart() {
     let mut config = config(directory.path(), 1);
     if cfg!(feature = "raft") {
         let options = SwitchOptions::default();
-        let report = switch(&config, "raft", &options).unwrap();
+        let report = drivers().switch(&config, "raft", &options, None).unwrap();
         assert_eq!(report.namespaces.len(), 1);
         config.driver.kind = "raft".into();
     }

@@ -214,8 +214,8 @@ async fn verify_switch_and_open_require_the_original_state_machine()
     let directory = written().await?;
     let (mut config, options) = (config(&directory), SwitchOptions::default());
     let refusals = [
-        builtin::verify(&config).map(drop).unwrap_err(),
-        builtin::switch(&config, "raft", &options).map(drop).unwrap_err(),
+        builtin::drivers().verify(&config, None).map(drop).unwrap_err(),
+        builtin::drivers().switch(&config, "raft", &options, None).map(drop).unwrap_err(),
         Node::open(config.clone()).await.map(drop).unwrap_err(),
     ];
     for refusal in refusals {
@@ -227,9 +227,9 @@ async fn verify_switch_and_open_require_the_original_state_machine()
     }
 
     let machine = |_| -> Box<dyn StateMachine> { Box::new(Counter::new(Gate::Open).0) };
-    let reports = builtin::verify_with(&config, &machine)?;
+    let reports = builtin::drivers().verify(&config, Some(&machine))?;
     assert_eq!(reports[0].log_frames, FRAMES + 1, "including the frame that opened the session");
-    builtin::switch_with(&config, "raft", &options, &machine)?;
+    builtin::drivers().switch(&config, "raft", &options, Some(&machine))?;
     config.driver.kind = "raft".into();
     let (counter, count) = Counter::new(Gate::Open);
     let node = Node::open_with(config, counter).await?;

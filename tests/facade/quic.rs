@@ -4,13 +4,14 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::NodeBuilder;
 use quorate::kv::{KvReadError, PutOptions, ReadOptions};
 use quorate::{
     Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeId, ReadError, ReplicatorExt as _,
     Scope, ShardKey, SubscriptionEnd, builtin,
 };
 use quorate_conformance::until_async;
-use quorate_transport_quic::{Authority, Subject, Validity};
+use quorate_transport_network::{Authority, Subject, Validity};
 
 use crate::ports::free_address;
 
@@ -185,8 +186,12 @@ async fn built_in_store_keeps_its_access_rules_when_it_is_opened_as_a_custom_mac
     let store = || builtin::shards().build().0;
     #[cfg(feature = "quorum")]
     {
-        let switched =
-            builtin::switch_with(&config, "quorum", &Default::default(), &|_| Box::new(store()));
+        let switched = builtin::drivers().switch(
+            &config,
+            "quorum",
+            &Default::default(),
+            Some(&|_| Box::new(store())),
+        );
         assert!(switched.unwrap_err().to_string().contains("without signing keys"));
     }
     let node = Node::open_with(config, store()).await.unwrap();
@@ -215,7 +220,7 @@ async fn client_of_a_split_cluster_uses_only_the_newest_timeline() {
             Node::open(config.clone()).await.unwrap().close().await.unwrap();
             let mut recover = builtin::SwitchOptions::default();
             (recover.from_this_replica, recover.allow_same_driver) = (true, true);
-            builtin::switch(&config, "raft", &recover).unwrap();
+            builtin::drivers().switch(&config, "raft", &recover, None).unwrap();
         }
         let node = Node::open(config).await.unwrap();
         node.serve_clients().unwrap();
@@ -256,7 +261,7 @@ async fn three_nodes_decide_over_quic() {
     let open = |node: u64| {
         let listen = format!("listen = '{}'\n{peers}", at[node as usize - 1]);
         let config = Config::from_toml(&config(dir.path(), node, &listen)).unwrap();
-        builtin::check(&config).unwrap();
+        NodeBuilder::new(config.clone()).check().unwrap();
         Node::open(config)
     };
     let (one, two, three) = tokio::try_join!(open(1), open(2), open(3)).unwrap();
@@ -288,7 +293,7 @@ async fn transport_errors_explain_the_problem_and_the_fix() {
     assert!(message.contains("unknown field `plaintext`"), "{message}");
 
     let wrong = config(dir.path(), 1, &format!("{listen}[transport.quic.limits]\nidle = 1\n"));
-    let error = builtin::check(&Config::from_toml(&wrong).unwrap()).unwrap_err();
+    let error = NodeBuilder::new(Config::from_toml(&wrong).unwrap()).check().unwrap_err();
     assert!(error.to_string().contains("unknown field `idle`"), "{error}");
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate::access::{Pattern, Right};
-use quorate::builtin::{SwitchOptions, SwitchReport, switch};
+use quorate::builtin::{SwitchOptions, SwitchReport, drivers};
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::{Config, GroupId, Node, NodeError, ShardKey};
 
@@ -54,7 +54,7 @@ fn damage(config: &Config, value: &str) {
 fn recover(config: &Config) -> Result<SwitchReport, NodeError> {
     let mut options = SwitchOptions::default();
     (options.from_this_replica, options.allow_same_driver) = (true, true);
-    switch(config, "local", &options)
+    drivers().switch(config, "local", &options, None)
 }
 
 /// Returns the numbers of the values that the recovered node has.

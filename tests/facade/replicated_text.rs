@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::{
-    Answer, BatchEncoder, BatchHead, CoreConfig, Effects, HistoryHash, HostCore, Responders, Start,
+    Answer, BatchEncoder, BatchHead, CoreConfig, Effects, HistoryHash, HostCore, ProtocolVersion,
+    Responders, Start,
 };
 use quorate_events::Events;
 use quorate_events::protocol::{APPEND, SAVE};
@@ -209,7 +210,12 @@ fn replay(config: CoreConfig, batches: &[&[Frame]]) -> HostCore<NoReplyChannels>
     let head = BatchHead { log_time: LOG_TIME, witness };
     let open = [Frame::open_session(SESSION, shard())];
     let entries = (1..).zip([&[&open[..]], batches].concat()).map(|(index, frames)| {
-        let body = Body::Frames(BatchEncoder::default().encode(&head, frames.iter()));
+        let body = Body::Frames(BatchEncoder::default().encode(
+            ProtocolVersion::V1,
+            &head,
+            None,
+            frames.iter(),
+        ));
         Entry { index, tag: Tag::ZERO, head: Bytes::new(), body }
     });
     let start = Start {

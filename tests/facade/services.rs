@@ -1,15 +1,13 @@
 //! Locks and events, on an embedded node and through a remote client.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::events::{
     Append, Appended, EventStore, Filter, GroupOptions, HistoryItem, Place, Removed, Start,
 };
-use quorate::kv::{Op, PutOptions, ReadOptions};
+use quorate::kv::ReadOptions;
 use quorate::lock::{LockError, LockOptions, Locks};
-use quorate::shard::Refusal;
-use quorate::{Accepted, Config, Cursor, Handler, HandlerError, Node, Scope, ShardKey};
+use quorate::{Accepted, Config, Handler, HandlerError, Node, ShardKey};
 use tokio::sync::mpsc;
 
 async fn check_services(locks: &Locks, store: &EventStore) {
@@ -123,27 +121,4 @@ impl Handler for Forward {
     async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
         batch.iter().try_for_each(|it| self.0.send(it.clone()).map_err(HandlerError::new))
     }
-}
-
-/// A member with an older program would stop at a removal in its log.
-#[tokio::test]
-async fn removal_stays_out_of_the_log_below_protocol_version_4() {
-    let (shard, within) = (ShardKey::new("acme", "bank").unwrap(), Duration::from_secs(60));
-    let mut config = Config::in_memory();
-    config.node.protocol_max = 3;
-    let node = Node::open(config).await.unwrap();
-    let (sender, mut frames) = mpsc::unbounded_channel();
-    let subscribed =
-        node.replicator().subscribe(Scope::All, Cursor::now(), Arc::new(Forward(sender)));
-    let _subscription = subscribed.await.unwrap();
-    let error = node.kv().remove_namespace(&shard, within).await.unwrap_err();
-    assert!(error.to_string().contains("upgrade all nodes"), "{error}");
-    node.kv().put(&shard, b"last", b"", PutOptions::default()).await.unwrap();
-    loop {
-        match Op::decode(&frames.recv().await.unwrap().frame.payload) {
-            Ok(Op::Put { .. }) => break,
-            other => assert!(!matches!(other, Err(Refusal::UnknownKind { .. })), "{other:?}"),
-        }
-    }
-    node.close().await.unwrap();
 }

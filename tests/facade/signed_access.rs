@@ -133,10 +133,12 @@ async fn only_the_key_of_a_principal_writes_in_its_name() {
         client.close().await;
     }
     cluster.node.close().await.unwrap();
-    builtin::verify(&cluster.config).unwrap();
+    builtin::drivers().verify(&cluster.config, None).unwrap();
 
     // It also ends the protection after a switch to a driver without signed frames.
-    builtin::switch(&cluster.config, "local", &builtin::SwitchOptions::default()).unwrap();
+    builtin::drivers()
+        .switch(&cluster.config, "local", &builtin::SwitchOptions::default(), None)
+        .unwrap();
     let mut config = cluster.config;
     config.driver.kind = "local".into();
     let node = Node::open(config).await.unwrap();

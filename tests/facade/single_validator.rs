@@ -70,7 +70,7 @@ async fn generated_key_lasts_as_long_as_the_directory() {
     assert_eq!([put(&config).await, put(&config).await], [1, 2]);
     let key = generated(&config).unwrap().join("validator.key");
     assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
-    builtin::verify(&config).unwrap();
+    builtin::drivers().verify(&config, None).unwrap();
     let (data, genesis) = (&config.node.data_dir, builtin::genesis(&config).unwrap());
     assert_eq!(genesis.cluster(), builtin::data_dir_info(data).unwrap().unwrap().cluster.bytes());
     let heights = [0, 1].map(|group| {
@@ -127,7 +127,7 @@ async fn interrupted_first_start_can_be_repeated() {
         // This leaves a MANIFEST and an empty log, as a crash before the first vote does.
         assert_refused(&configure(&home, "driver.quorum.key_file = 'x'"), "cannot be read").await;
         let config = configure(&home, "");
-        builtin::verify(&config).unwrap_err();
+        builtin::drivers().verify(&config, None).unwrap_err();
         assert_eq!(generated(&config), None, "verify writes nothing");
 
         let disk = quorate_storage::RealDisk::new(&config.node.data_dir);
@@ -176,7 +176,7 @@ async fn setting_file_or_transport_prevents_a_generated_key() {
         assert_refused(&config, "cannot be read").await;
         fs::remove_file(home.path().join(name)).unwrap();
     }
-    let builder = with_transport(&config).registry(builtin::registry(&config));
+    let builder = with_transport(&config).registry(builtin::drivers().registry(&config));
     let error = builder.open().await.unwrap_err();
     assert!(error.to_string().contains("cannot be read"), "{error}");
     assert_eq!(generated(&config), None);
@@ -200,14 +200,15 @@ async fn each_switch_to_quorum_generates_a_key_and_the_copy_keeps_the_old_one() 
     let config = configure(&home, "");
     put(&config).await;
     let (mut copy, mut options) = (config.clone(), SwitchOptions::default());
-    copy.node.data_dir = builtin::switch(&config, "local", &options).unwrap().backup;
+    copy.node.data_dir =
+        builtin::drivers().switch(&config, "local", &options, None).unwrap().backup;
     assert_eq!(generated(&config), None);
     assert_eq!(put(&copy).await, 2);
 
     options.allow_same_driver = true;
     let mut before = builtin::genesis(&copy).unwrap();
     for revision in [2, 3] {
-        builtin::switch(&config, "quorum", &options).unwrap();
+        builtin::drivers().switch(&config, "quorum", &options, None).unwrap();
         assert_eq!(put(&config).await, revision);
         assert!(generated(&config).is_some());
         let genesis = builtin::genesis(&config).unwrap();

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate::builtin::{SwitchOptions, switch_with};
+use quorate::builtin::SwitchOptions;
 use quorate::{
     Config, Cursor, HistoryId, MemberChange, MemberRole, Node, NodeBuilder, NodeId, Position,
     Scope, ShardKey, Stateless, SubscribeError, Subscription, SubscriptionEnd, WaitError,
@@ -198,13 +198,15 @@ impl Run {
     }
 
     async fn switch_drivers(&mut self) {
-        let mut drivers = ["local", "quorum", "quorum", "raft"];
-        self.rng.shuffle(&mut drivers);
-        for next in drivers.into_iter().chain(["raft"]) {
+        let mut kinds = ["local", "quorum", "quorum", "raft"];
+        self.rng.shuffle(&mut kinds);
+        for next in kinds.into_iter().chain(["raft"]) {
             self.serve_at(&self.open(1).await).await;
             if next != self.driver {
                 let options = SwitchOptions::default();
-                switch_with(&self.config(1), next, &options, &|_| Box::new(Stateless)).unwrap();
+                quorate::builtin::drivers()
+                    .switch(&self.config(1), next, &options, Some(&|_| Box::new(Stateless)))
+                    .unwrap();
                 self.driver = next;
             }
         }

@@ -66,7 +66,7 @@ impl Jobs {
     }
 
     fn verify(self, config: &Config) -> Result<(), NodeError> {
-        builtin::verify_with(config, &|_| Box::new(self.shards().build().0)).map(drop)
+        builtin::drivers().verify(config, Some(&|_| Box::new(self.shards().build().0))).map(drop)
     }
 }
 

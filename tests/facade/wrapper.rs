@@ -149,7 +149,7 @@ async fn recovered_copy_holds_its_effects_although_the_reader_lacks_the_timeline
 
     let mut options = SwitchOptions::default();
     (options.from_this_replica, options.allow_same_driver) = (true, true);
-    builtin::switch_with(&config, "local", &options, &|_| Box::new(machine())).unwrap();
+    builtin::drivers().switch(&config, "local", &options, Some(&|_| Box::new(machine()))).unwrap();
     let node = Node::open_with(config, machine()).await.unwrap();
     assert_eq!(outboxes(&node).await, []);
     node.close().await.unwrap();

@@ -28,17 +28,13 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     let (before, now) = (items(&fs::read_to_string(listing)?), items(&current));
     before.difference(&now).for_each(|item| println!("- {item}"));
     now.difference(&before).for_each(|item| println!("+ {item}"));
-    if !before.is_subset(&now) {
-        eprintln!(
-            "public items were removed or changed; restore them, or, if no released program can \
-             notice, delete them from {listing}"
-        );
-        return Ok(ExitCode::FAILURE);
-    }
     if action == "update" {
         fs::write(listing, current)?;
     } else if before != now {
-        eprintln!("public items were added; if users need them, run `.ci/api --update`");
+        eprintln!(
+            "public items have changed; review them, add an upgrade step to CHANGELOG.md for each \
+             that the docs show, and run `.ci/api --update`"
+        );
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)

@@ -57,6 +57,46 @@ fn prose_uses_the_vocabulary() {
     });
 }
 
+/// Returns whether a line of code compares a protocol version with a number, or names an old one.
+fn names_a_protocol_version(line: &str) -> bool {
+    let line = line.replace("()", "");
+    let words = Vec::from_iter(line.split_whitespace());
+    let is_comparison = |it: &[&str]| {
+        let number = it[2].trim_start_matches("Some(");
+        it[0].ends_with("protocol")
+            && ["<", "<=", ">", ">=", "=="].contains(&it[1])
+            && number.starts_with(|first: char| first.is_ascii_digit())
+    };
+    words.windows(3).any(is_comparison)
+        || line.contains("ProtocolVersion::V")
+        || line.contains("FROM_PROTOCOL")
+}
+
+#[test]
+fn only_the_legacy_modules_know_old_protocol_versions() {
+    for line in ["if context.protocol() >= 6 {", "it.protocol < Some(5)", "ProtocolVersion::V4"] {
+        assert!(names_a_protocol_version(line), "{line}");
+    }
+    let is_exempt = |path: &Path| {
+        let names = ["target", "tests", "sim", "fuzz", "legacy.rs", "scenarios.rs", "testing.rs"];
+        names.iter().any(|name| path.ends_with(name)) || path.ends_with(".git")
+    };
+    let (mut pending, mut found) = (vec![root().to_owned()], Vec::new());
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            let entries = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+            pending.extend(entries.filter(|path| !is_exempt(path)));
+        } else if path.extension().is_some_and(|ending| ending == "rs") {
+            let text = fs::read_to_string(&path).unwrap();
+            let product = text.lines().take_while(|line| *line != "mod tests {");
+            let code = product.filter(|line| !line.trim_start().starts_with("//"));
+            let lines = code.filter(|line| names_a_protocol_version(line));
+            found.extend(lines.map(|line| format!("{}: {line}", path.display())));
+        }
+    }
+    assert!(found.is_empty(), "name the rule in `legacy.rs`:\n{}", found.join("\n"));
+}
+
 #[test]
 fn index_lists_every_decision_under_its_title() {
     let directory = root().join("docs/decisions");

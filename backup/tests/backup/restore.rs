@@ -135,23 +135,6 @@ async fn moment_between_two_backups_lacks_later_writes() {
 }
 
 #[tokio::test]
-async fn moment_among_undated_batches_is_refused() {
-    let harness = Harness::new();
-    let mut config = harness.config("n1");
-    config.node.protocol_max = 3;
-    let node = Node::open(config).await.unwrap();
-    let first = harness.backup(&node).await.unwrap().backup;
-    put(&node, 0, "key", "undated").await;
-    let moment = first.time + std::time::Duration::from_millis(1);
-    until(async || SystemTime::now() > moment).await;
-    harness.backup(&node).await.unwrap();
-    node.close().await.unwrap();
-    let target = harness.config("restored");
-    assert_refused(harness.restore(&target, RestorePoint::Moment(moment)).await, "have no date");
-    harness.restore(&target, RestorePoint::Newest).await.unwrap();
-}
-
-#[tokio::test]
 async fn moment_after_the_last_batch_of_a_local_backup_is_refused() {
     let harness = Harness::new();
     let node = Node::open(harness.config("n1")).await.unwrap();

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use quorate_certificate::{BodyKind, FrameProof, ProvenFrame, body_hash, frames_of};
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
+use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{CallSignature, Frame, FrameId, LogTime, SessionId, ShardKey};
 
 fn encode(frames: &[Frame]) -> Bytes {
     let witness = HistoryHash { index: 70_000, history: [9; 32] };
     let head = BatchHead { log_time: LogTime::from_ms(1_700_000_000_000), witness };
-    BatchEncoder::default().encode(&head, frames.iter())
+    BatchEncoder::default().encode(ProtocolVersion::V1, &head, None, frames.iter())
 }
 
 fn frame(serial: u64) -> Frame {

@@ -5,7 +5,7 @@ use quorate_certificate::{
     Audit, AuditError, BodyKind, CallFrame, CallKey, CallProblem, Decided, FaultModel, Genesis,
     Scheme,
 };
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
+use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{CallSignature, Frame, FrameId, LogTime, SessionId, ShardKey};
 
 use crate::common::Cluster;
@@ -13,7 +13,7 @@ use crate::common::Cluster;
 fn encode(frames: &[Frame]) -> Bytes {
     let witness = HistoryHash { index: 0, history: [0; 32] };
     let head = BatchHead { log_time: LogTime::ZERO, witness };
-    BatchEncoder::default().encode(&head, frames.iter())
+    BatchEncoder::default().encode(ProtocolVersion::V1, &head, None, frames.iter())
 }
 
 fn sign(key: &CallKey, frames: &mut [Frame]) {

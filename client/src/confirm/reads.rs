@@ -71,7 +71,7 @@ impl Validators {
         let (mut heard, mut idle) = (BTreeMap::<NodeId, Answers>::new(), Vec::new());
         let (mut values, mut errors) = (BTreeMap::<_, T>::new(), BTreeMap::<_, E>::new());
         while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
-            let Some((node, can_sample, Samples { earlier, last })) = answer? else { continue };
+            let Some((node, Samples { earlier, last })) = answer? else { continue };
             match protocol::decode(&last) {
                 Ok(Ok(value)) => drop((errors.remove(&node), values.insert(node, value))),
                 Ok(Err(error)) => drop((values.remove(&node), errors.insert(node, error))),
@@ -97,7 +97,7 @@ impl Validators {
                 return Ok(merged);
             }
             let time = SAMPLING_FIRST.saturating_mul(2_u32.saturating_pow(attempts - 1));
-            idle.push(match can_sample && !has_failed(&node) {
+            idle.push(match !has_failed(&node) {
                 true => ask(node, Some(time), DISAGREEMENT_PAUSE),
                 false => ask(node, None, time.min(RETRY_PAUSE)),
             });
@@ -114,17 +114,16 @@ impl Validators {
         Err(ReadError::Unconfirmed { problem }.into())
     }
 
-    /// Sends `read` to one node, which repeats it for the time `sampling` if that is set. The
-    /// returned flag says whether the node supports sampling.
+    /// Sends `read` to one node, which repeats it for the time `sampling` if that is set.
     async fn sample(
         &self,
         node: NodeId,
         read: &Request,
         sampling: Option<Duration>,
         times: (Duration, Instant),
-    ) -> Result<Option<(NodeId, bool, Samples)>, ReadError> {
+    ) -> Result<Option<(NodeId, Samples)>, ReadError> {
         let sampled = sampling.map(|time| Request::Samples { read: Box::new(read.clone()), time });
-        let (body, link) = match self.ask(node, sampled.as_ref().unwrap_or(read), times).await {
+        let (body, _) = match self.ask(node, sampled.as_ref().unwrap_or(read), times).await {
             Ok(answer) => answer,
             Err(Unanswered::TooLarge(size)) => return Err(protocol::too_large_read(size)),
             Err(_) => return Ok(None),
@@ -133,7 +132,7 @@ impl Validators {
             Some(_) => protocol::decode(&body).ok(),
             None => Some(Samples { earlier: Bytes::new(), last: body }),
         };
-        Ok(samples.map(|samples| (node, link.knows_protocol_6, samples)))
+        Ok(samples.map(|samples| (node, samples)))
     }
 
     /// Waits until an honest validator has ended a long poll, whose answer is then worth a read.

@@ -26,8 +26,6 @@ fn found(nodes: u64, durability: Durability, maker: Maker) -> QuorumCluster {
     let driver = (validating().1.clone(), quorum_config());
     let mut cluster = QuorumCluster::with_driver(driver, nodes, durability, maker);
     cluster.config.groups = 2;
-    // The groups would otherwise raise their versions at different times.
-    cluster.config.protocol_max = quorate_engine::ProtocolVersion::V1;
     cluster
 }
 

@@ -18,7 +18,8 @@ use quorate_replicator::{
     SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, Transport as _,
 };
 use quorate_shard::Shards;
-use quorate_transport_quic::{Authority, Issued, QuicConfig, QuicTransport, Subject, Validity};
+use quorate_transport_network::{Authority, Issued, NetworkConfig, Subject, Validity};
+use quorate_transport_quic::QuicTransport;
 use tokio::sync::Notify;
 
 use crate::no_peers::NoPeers;
@@ -169,7 +170,7 @@ fn nodes(actions: Vec<Vec<Action>>) -> (Issued, ClientConfig, Nodes) {
         let quic = QuicTransport::bind(
             issue(&subject).identity().unwrap(),
             1,
-            QuicConfig::listening(anywhere),
+            NetworkConfig::listening(anywhere),
         );
         let quic = quic.unwrap();
         let (actions, swallowed) = (Mutex::new(actions.into()), Notify::new());

@@ -79,7 +79,7 @@ pub fn lost_state_is_replaced_by_a_snapshot<F: EngineFactory>(factory: &F) {
         world.offer(0);
     });
     if let Some(reason) = refusal.get() {
-        let is_stated = F::Driver::CAPABILITIES.is_some_and(|it| it.offers(Capability::Repair));
+        let is_stated = F::Driver::CAPABILITIES.offers(Capability::Repair);
         assert!(!is_stated, "{case}: the driver offers repair, but a follower refuses: {reason}");
         skip_case(case, reason);
     }

@@ -1,7 +1,7 @@
 //! The batches that tests offer.
 
 use bytes::Bytes;
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
+use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{Frame, FrameId, LogTime, SessionId, ShardKey};
 
 /// Returns a batch of one frame with this payload.
@@ -14,5 +14,10 @@ pub fn batch(payload: impl Into<Bytes>) -> Bytes {
 /// Returns a batch of these frames.
 pub fn batch_of(frames: &[Frame]) -> Bytes {
     let witness = HistoryHash { index: 0, history: [0; 32] };
-    BatchEncoder::default().encode(&BatchHead { log_time: LogTime::ZERO, witness }, frames.iter())
+    BatchEncoder::default().encode(
+        ProtocolVersion::NEWEST,
+        &BatchHead { log_time: LogTime::ZERO, witness },
+        None,
+        frames.iter(),
+    )
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{
-    Commit, Cursor, Decision, Frame, FrameId, Replicator, ReplicatorExt, Scope, SessionId,
-    ShardKey, Subscription,
+    Commit, Consistency, Cursor, Decision, Frame, FrameId, Replicator, Scope, SessionId, ShardKey,
+    Subscription,
 };
 
 use super::collector::Collector;
@@ -55,7 +55,7 @@ impl Fixture {
     }
 
     pub(super) async fn ready(&self, node: &Arc<dyn Replicator>) {
-        let ready = node.ready(&self.shard, WAIT).await;
+        let ready = node.read_barrier(&self.shard, Consistency::Linearizable, WAIT).await.is_ok();
         assert!(ready, "{}: a node that was opened becomes ready", self.case);
     }
 

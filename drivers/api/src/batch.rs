@@ -31,9 +31,6 @@ pub(crate) const BATCH_FIELDS: usize = 6;
 pub(crate) const FRAME_FIELDS: usize = 6;
 pub(crate) const SIGNATURE_FIELDS: usize = 3;
 
-/// The first protocol version whose batches can have a date.
-pub(crate) const DATED_FROM: ProtocolVersion = ProtocolVersion::V4;
-
 /// Number of shards that are searched linearly.
 pub(crate) const SCANNED_SHARDS: usize = 8;
 

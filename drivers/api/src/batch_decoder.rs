@@ -7,11 +7,12 @@ use quorate_replicator::{
 };
 
 use crate::batch::{
-    BATCH_FIELDS, BatchError, BatchHead, DATED_FROM, DecodedBatch, ENCODED_BYTES_MAX, FRAME_FIELDS,
+    BATCH_FIELDS, BatchError, BatchHead, DecodedBatch, ENCODED_BYTES_MAX, FRAME_FIELDS,
     HistoryHash, SCANNED_SHARDS, SIGNATURE_FIELDS, format_version, protocol_of,
 };
 use crate::batch_values::Reader;
 use crate::codec::Malformed;
+use crate::legacy;
 use crate::protocol_version::ProtocolVersion;
 
 /// From this many frames on, the payloads of a batch get a reference counter of their own. Other
@@ -163,7 +164,7 @@ fn read_head(
         return Err(malformed);
     };
     let date = match rest.try_into() {
-        Ok(date) if protocol >= DATED_FROM => Some(u64::from_be_bytes(date).into()),
+        Ok(date) if !legacy::lacks_dates(protocol) => Some(u64::from_be_bytes(date).into()),
         _ if rest.is_empty() => None,
         _ => return Err(malformed),
     };
@@ -198,9 +199,8 @@ mod tests {
     fn only_batches_from_version_4_on_have_a_date() {
         let date = CalendarTime::from(0x0102_0304_0506);
         let encode = |protocol| {
-            BatchEncoder::default().encode_dated(protocol, &head(), Some(date), [].into_iter())
+            BatchEncoder::default().encode(protocol, &head(), Some(date), [].into_iter())
         };
-        assert_eq!(batch_date(&encode(ProtocolVersion::V3)), None);
         let dated = encode(ProtocolVersion::V4);
         assert_eq!(batch_date(&dated), Some(date));
         assert_eq!(DecodedBatch::decode(&dated).unwrap().head, head());
@@ -224,7 +224,7 @@ mod tests {
     }
 
     fn encode(frames: &[Frame]) -> Bytes {
-        BatchEncoder::default().encode(&head(), frames.iter())
+        BatchEncoder::default().encode(ProtocolVersion::V1, &head(), None, frames.iter())
     }
 
     /// Otherwise some nodes could decide a batch that is too large to send to the others.
@@ -279,7 +279,7 @@ mod tests {
             let frames = [Frame { signed, ..frame(1, 1, "ns", b"x") }];
             let first = encode(&frames);
             let second =
-                BatchEncoder::default().encode_as(ProtocolVersion::V2, &head(), frames.iter());
+                BatchEncoder::default().encode(ProtocolVersion::V2, &head(), None, frames.iter());
             assert_eq!((second[1], &second[2..]), (version, &first[2..]));
             assert_eq!(batch_protocol(&first), Some(ProtocolVersion::V1));
             assert_eq!(batch_protocol(&second), Some(ProtocolVersion::V2));

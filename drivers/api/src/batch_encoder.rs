@@ -7,8 +7,8 @@ use quorate_replicator::limits::{BATCH_FRAMES_MAX, FRAME_OVERHEAD_BYTES};
 use quorate_replicator::{CalendarTime, CallSignature, Frame, ShardKey};
 
 use crate::batch::{
-    BATCH_FIELDS, BatchHead, DATED_FROM, ENCODED_BYTES_MAX, FRAME_FIELDS, SCANNED_SHARDS,
-    SIGNATURE_FIELDS, format_version,
+    BATCH_FIELDS, BatchHead, ENCODED_BYTES_MAX, FRAME_FIELDS, SCANNED_SHARDS, SIGNATURE_FIELDS,
+    format_version,
 };
 use crate::batch_values::Writer;
 use crate::protocol_version::ProtocolVersion;
@@ -25,40 +25,13 @@ pub struct BatchEncoder {
 }
 
 impl BatchEncoder {
-    /// Encodes `frames` in order, as a batch of the first protocol version.
+    /// Encodes `frames` in order. If the batch is decided, its group rises to `protocol`.
     ///
     /// # Panics
     ///
     /// If there are more than [`BATCH_FRAMES_MAX`] frames, or the encoded batch is too large. The
     /// caller must respect the batch limits.
     pub fn encode<'a>(
-        &mut self,
-        head: &BatchHead,
-        frames: impl ExactSizeIterator<Item = &'a Frame>,
-    ) -> Bytes {
-        self.encode_as(ProtocolVersion::V1, head, frames)
-    }
-
-    /// Encodes `frames` in order. If the batch is decided, its group rises to `protocol`.
-    ///
-    /// # Panics
-    ///
-    /// Same as [`encode`](Self::encode).
-    pub fn encode_as<'a>(
-        &mut self,
-        protocol: ProtocolVersion,
-        head: &BatchHead,
-        frames: impl ExactSizeIterator<Item = &'a Frame>,
-    ) -> Bytes {
-        self.encode_dated(protocol, head, None, frames)
-    }
-
-    /// Like [`encode_as`](Self::encode_as), and records `date` if the protocol version allows it.
-    ///
-    /// # Panics
-    ///
-    /// Same as [`encode`](Self::encode).
-    pub fn encode_dated<'a>(
         &mut self,
         protocol: ProtocolVersion,
         head: &BatchHead,
@@ -86,7 +59,7 @@ impl BatchEncoder {
         writer.integer(format_version(protocol, is_signed));
         writer.integer(head.log_time.as_ms());
         writer.integer(head.witness.index);
-        match date.filter(|_| protocol >= DATED_FROM) {
+        match date {
             Some(date) => {
                 let mut both = [0; 40];
                 both[..32].copy_from_slice(&head.witness.history);

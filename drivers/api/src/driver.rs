@@ -71,13 +71,8 @@ pub trait EngineDriver: Send + Sync + 'static {
     /// The name that selects this driver.
     const NAME: &'static str;
 
-    /// What the driver tolerates and offers. Every driver should set this, and a wrapper must
-    /// forward it.
-    ///
-    /// With `None`, nodes trust each other, but stop a node whose state differs from the majority's
-    /// only if the engine [trusts a majority](Engine::trusts_majority). Commands then discover the
-    /// driver's features by trying them.
-    const CAPABILITIES: Option<Capabilities> = None;
+    /// What the driver tolerates and offers. A wrapper must forward it.
+    const CAPABILITIES: Capabilities;
 
     /// The driver's settings in `[driver.NAME]`.
     type Config: serde::de::DeserializeOwned + Default + Clone + Send + Sync + 'static;

@@ -170,15 +170,6 @@ pub trait Engine: fmt::Debug + Send {
         false
     }
 
-    /// Returns whether members never lie, and a majority of the voters decides. The host calls this
-    /// once, and only if the driver [declares no capabilities](crate::EngineDriver::CAPABILITIES).
-    ///
-    /// If so, hosts report their history hashes to each other, and a batch carries only a hash that
-    /// a majority has. Otherwise it carries that of its proposer.
-    fn trusts_majority(&self) -> bool {
-        false
-    }
-
     /// Returns the state of this node's membership. The host calls this with
     /// [`status`](Self::status).
     ///
@@ -229,9 +220,6 @@ pub enum Demand {
     Here {
         /// The number of consecutive batches that the engine accepts; at least one.
         batches: u32,
-        /// Has no effect. Membership changes reach the engine as [`Input::Admin`].
-        #[deprecated(note = "the host ignores this field; use `Demand::here`")]
-        members: bool,
     },
     /// On these nodes. The host tries the first one, then the others if it does not respond.
     At(Vec<NodeId>),
@@ -242,6 +230,6 @@ pub enum Demand {
 impl Demand {
     /// Returns the demand of an engine that accepts `batches` consecutive batches on this node.
     pub const fn here(batches: u32) -> Self {
-        Self::Here { batches, members: false }
+        Self::Here { batches }
     }
 }

@@ -56,6 +56,7 @@ mod driver;
 mod engine;
 mod input;
 mod inspector;
+mod legacy;
 mod message;
 mod output;
 mod protocol_version;

@@ -188,9 +188,6 @@ pub enum Deliver {
 pub enum ReadAnswer {
     /// Read when this index is applied.
     At(Index),
-    /// A read index requires a decision: commit an empty batch and read once it is applied.
-    #[deprecated(note = "costs a log write per read; confirm the read index and answer with `At`")]
-    ThroughLog,
     /// No read index is available yet: retry later.
     Retry,
 }

@@ -4,8 +4,9 @@ use std::fmt;
 
 /// The version of the batches, history hashes and checkpoints of a group.
 ///
-/// A group begins with [`V1`](Self::V1). Its version rises with the first decided batch of a later
-/// version, and never goes back.
+/// A group without batches has [`V1`](Self::V1). Its version rises with the first decided batch of
+/// a later version, and never goes back. A node reads every version, and proposes none below
+/// [`OLDEST_PROPOSED`](Self::OLDEST_PROPOSED).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ProtocolVersion {
@@ -28,6 +29,9 @@ pub enum ProtocolVersion {
 impl ProtocolVersion {
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self::V6;
+
+    /// The oldest version that this program proposes.
+    pub const OLDEST_PROPOSED: Self = Self::V6;
 
     /// Returns the version with this number, or `None` if this program does not know it.
     pub const fn from_number(number: u8) -> Option<Self> {

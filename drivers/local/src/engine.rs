@@ -25,8 +25,8 @@ pub struct Local;
 impl EngineDriver for Local {
     // The name is stored in data directories and must not change.
     const NAME: &'static str = "local";
-    const CAPABILITIES: Option<Capabilities> =
-        Some(Capabilities::new(Tolerance::SingleNode, &[Capability::TakeOver]));
+    const CAPABILITIES: Capabilities =
+        Capabilities::new(Tolerance::SingleNode, &[Capability::TakeOver]);
     type Config = LocalConfig;
 
     fn check(&self, config: &LocalConfig) -> Result<(), String> {

@@ -120,7 +120,7 @@ fn call_frame(frame: &Frame) -> CallFrame<'_> {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::FaultModel;
-    use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash};
+    use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
     use quorate_replicator::{FrameId, ShardKey};
 
     use super::*;
@@ -142,7 +142,7 @@ mod tests {
         let batch = |frames: &[Frame]| {
             let witness = HistoryHash { index: 0, history: [0; 32] };
             let head = BatchHead { log_time: LogTime::ZERO, witness };
-            BatchEncoder::default().encode(&head, frames.iter())
+            BatchEncoder::default().encode(ProtocolVersion::NEWEST, &head, None, frames.iter())
         };
         let mut frames: Vec<_> = ["a", "b", "c", "d"].map(call).into();
         assert!(calls.verify_batch(&batch(&frames)));

@@ -43,10 +43,10 @@ impl QuorumDriver {
 impl EngineDriver for QuorumDriver {
     // The name is stored in data directories and must not change.
     const NAME: &'static str = "quorum";
-    const CAPABILITIES: Option<Capabilities> = Some(Capabilities::new(
+    const CAPABILITIES: Capabilities = Capabilities::new(
         Tolerance::Lies,
         &[Capability::Repair, Capability::MemberChanges, Capability::TakeOver],
-    ));
+    );
     type Config = QuorumConfig;
 
     fn check(&self, config: &QuorumConfig) -> Result<(), String> {

@@ -15,10 +15,10 @@ pub struct RaftDriver;
 impl EngineDriver for RaftDriver {
     // Stored in the MANIFEST; must not change.
     const NAME: &'static str = "raft";
-    const CAPABILITIES: Option<Capabilities> = Some(Capabilities::new(
+    const CAPABILITIES: Capabilities = Capabilities::new(
         Tolerance::Crashes,
         &[Capability::Repair, Capability::MemberChanges, Capability::TakeOver],
-    ));
+    );
     type Config = RaftConfig;
 
     fn check(&self, config: &RaftConfig) -> Result<(), String> {

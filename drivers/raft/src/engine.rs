@@ -479,11 +479,6 @@ impl Engine for RaftEngine {
         self.participation.core().map(status::membership).unwrap_or_default()
     }
 
-    // Needed by drivers from earlier releases that wrap this engine, and declare no capabilities.
-    fn trusts_majority(&self) -> bool {
-        true
-    }
-
     fn request_snapshot(&mut self) -> Result<(), String> {
         self.participation.core_mut().ok_or("this node is not a member")?.lose_state()
     }

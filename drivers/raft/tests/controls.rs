@@ -10,6 +10,7 @@ use quorate_driver_api::{
 };
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_engine::panic_message;
+use quorate_replicator::Capabilities;
 use quorate_storage::{Body, Index};
 
 /// The injected bug.
@@ -57,6 +58,7 @@ struct Driver(Control);
 
 impl EngineDriver for Driver {
     const NAME: &'static str = "raft, broken";
+    const CAPABILITIES: Capabilities = RaftDriver::CAPABILITIES;
     type Config = RaftConfig;
 
     fn open(

@@ -4,13 +4,12 @@
 //! the next, because an answer is valid only for reads that began before the request. The core
 //! issues another request if one stays unanswered, but still accepts a late answer.
 
-mod markers;
 mod waiting;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_driver_api::{Now, Placed, ReadAnswer, ReadId};
+use quorate_driver_api::{Now, ReadAnswer, ReadId};
 use quorate_replicator::ReadError;
 use quorate_replicator::planted;
 use quorate_storage::Index;
@@ -20,7 +19,6 @@ use crate::state::GroupState;
 use crate::time::deadline::sooner;
 use waiting::ReadGroup;
 
-pub(crate) use markers::Markers;
 pub(crate) use waiting::{ReadKind, Waiting};
 
 /// Delay before a new request after the engine has answered `Retry`.
@@ -40,7 +38,6 @@ pub(crate) struct Reads {
     in_flight: VecDeque<InFlightRead>,
     /// Reads to serve once their index is applied.
     confirmed: Vec<(Index, ReadGroup)>,
-    pub(crate) markers: Markers,
     /// The earliest time of the next request.
     retry_at: Option<Now>,
     last_id: u64,
@@ -135,8 +132,6 @@ impl Reads {
         self.in_flight.drain(..=position).for_each(|mut later| waiting.append(&mut later.waiting));
         match answer {
             ReadAnswer::At(index) => self.confirmed.push((index, ReadGroup { asked_at, waiting })),
-            #[expect(deprecated, reason = "engines may still give this answer")]
-            ReadAnswer::ThroughLog => self.markers.add(ReadGroup { asked_at, waiting }),
             ReadAnswer::Retry => {
                 self.waiting.extend(waiting);
                 self.retry_at = Some(now + RETRY_AFTER);
@@ -144,11 +139,6 @@ impl Reads {
         }
         // Otherwise requests would continue although no read is waiting.
         self.drop_empty();
-    }
-
-    /// Confirms the reads whose marker is the applied batch.
-    pub(crate) fn applied(&mut self, applied: Placed) {
-        self.markers.applied(applied, &mut self.confirmed);
     }
 
     /// Answers the reads whose index is applied.
@@ -214,10 +204,7 @@ impl Reads {
     fn lists(&mut self) -> impl Iterator<Item = &mut Vec<Waiting>> {
         let in_flight = self.in_flight.iter_mut().map(|in_flight| &mut in_flight.waiting);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| &mut reads.waiting);
-        std::iter::once(&mut self.waiting)
-            .chain(in_flight)
-            .chain(confirmed)
-            .chain(self.markers.lists())
+        std::iter::once(&mut self.waiting).chain(in_flight).chain(confirmed)
     }
 
     fn drop_empty(&mut self) {
@@ -225,7 +212,6 @@ impl Reads {
             self.in_flight.clear();
         }
         self.confirmed.retain(|(_, reads)| !reads.waiting.is_empty());
-        self.markers.drop_empty();
     }
 }
 
@@ -233,7 +219,7 @@ impl Reads {
 mod tests {
     use super::*;
     use crate::calls::completion::ResponderId;
-    use crate::testing::{LATER, placed, state_at};
+    use crate::testing::{LATER, state_at};
 
     fn add_and_request(reads: &mut Reads, responder: u32, now: Now) -> ReadId {
         let kind = ReadKind::Barrier { bound: None };
@@ -266,19 +252,5 @@ mod tests {
         reads.answered(REQUEST_TIMEOUT, first, ReadAnswer::At(3));
         assert_eq!(served(&mut reads, 2), [0; 0]);
         assert_eq!((served(&mut reads, 3), reads.count()), (vec![1], 1));
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "the answer must keep working")]
-    fn read_gets_a_new_marker_when_another_batch_takes_its_index() {
-        let mut reads = Reads::default();
-        let id = add_and_request(&mut reads, 1, Now::ZERO);
-        reads.answered(Now::ZERO, id, ReadAnswer::ThroughLog);
-        reads.markers.mark(placed(1, 1));
-        reads.applied(placed(1, 2));
-        assert!(served(&mut reads, 1).is_empty() && reads.markers.are_wanted());
-        reads.markers.mark(placed(2, 1));
-        reads.applied(placed(2, 1));
-        assert_eq!(served(&mut reads, 2), [1]);
     }
 }

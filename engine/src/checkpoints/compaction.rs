@@ -75,7 +75,6 @@ pub(crate) struct Compaction {
     policy: CheckpointPolicy,
     /// The largest step that the size of the state can cause.
     log_bytes_max: u64,
-    pub(crate) is_space_tight: bool,
     /// A smaller step for the next checkpoint, because the disk has no room for more log.
     hurried_step: u64,
     worth: Worth,
@@ -199,7 +198,6 @@ impl Compaction {
         Self {
             policy,
             log_bytes_max: 0,
-            is_space_tight: false,
             hurried_step: u64::MAX,
             worth: Worth::new(u64::MAX, 0),
             retain,
@@ -346,8 +344,7 @@ impl Compaction {
         // Skip a time-based checkpoint shortly after a size-based one.
         let is_time = passes(from.log_time.as_ms(), to.log_time.as_ms(), time_step)
             && now.saturating_sub(self.begun_at) >= self.policy.interval / 2;
-        let log_bytes_max = if self.is_space_tight { 0 } else { self.log_bytes_max };
-        let for_state = to.state_bytes.saturating_mul(LOG_PER_STATE).min(log_bytes_max);
+        let for_state = to.state_bytes.saturating_mul(LOG_PER_STATE).min(self.log_bytes_max);
         let step = self.step.max(power_of_two(for_state)).min(self.hurried_step);
         self.is_at_step = is_time || passes(from_weight, to_weight, step);
         (self.applied_at, self.is_wanted_in_vain) = (now, false);

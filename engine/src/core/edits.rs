@@ -1,7 +1,7 @@
 //! The core's part in letting the code of an application change between two starts.
 
 use quorate_driver_api::RetainedLog;
-use quorate_replicator::application::{DroppedFields, Edit};
+use quorate_replicator::application::Edit;
 use quorate_storage::Entry;
 
 use super::HostCore;
@@ -25,12 +25,6 @@ impl<C: Responders> HostCore<C> {
     /// Returns where the history has first differed from the recorded one.
     pub const fn other_outcomes(&self) -> Option<&OtherOutcomes> {
         self.state.departure.first.as_ref()
-    }
-
-    /// Returns the fields of the restored checkpoint that this program drops.
-    #[deprecated(note = "use `take_edits`")]
-    pub fn dropped_fields(&mut self) -> Option<&DroppedFields> {
-        self.state.application()?.dropped_fields()
     }
 
     /// Returns how this program differs from the checkpoint or the snapshot that was restored since

@@ -19,8 +19,8 @@ const JOB_BATCHES_MAX: usize = 256;
 
 #[doc(hidden)]
 impl<C: Responders> HostCore<C> {
-    /// Declares that the shell performs the [duties](Self::take_duties) of every turn. Call this
-    /// before the first turn. Without it, the state machine does all its work inside turns.
+    /// Declares that the shell runs each [`Effects::job`]. Call this before the first turn.
+    /// Without it, the state machine does all its work inside turns.
     pub fn enable_jobs(&mut self) {
         self.jobs.are_run = true;
         self.jobs.applies = self.state.may_block() || self.state.has_database();

@@ -19,8 +19,8 @@ use crate::state::skip::Skip;
 
 #[doc(hidden)]
 impl<C: Responders> HostCore<C> {
-    /// Passes the stored note, before the first turn. The shell must then perform the
-    /// [duties](Self::take_duties).
+    /// Passes the stored note, before the first turn. The shell must then store each
+    /// [`Effects::note`].
     pub fn enable_notes(&mut self, note: Note) {
         self.state.skipped_steps.clone_from(&note.skipped);
         self.notify(Event::Restarted(Box::new(note)));
@@ -98,7 +98,7 @@ impl<C: Responders> HostCore<C> {
         responder: C::Admin,
         effects: &mut Effects<C>,
     ) {
-        if let Err(error) = self.integrity.check_comparison(&self.status, self.agreed_protocol()) {
+        if let Err(error) = self.integrity.check_comparison(&self.status) {
             return effects.answers.push(Answer::Admin(responder, Err(error)));
         }
         let responder = self.responders.insert(Responder::Admin(responder));
@@ -174,7 +174,7 @@ impl<C: Responders> HostCore<C> {
         let (integrity, replica) = self.split();
         for action in integrity.take_actions(replica) {
             match action {
-                Action::StoreNote(note) => (self.note, self.wants_note) = (Some(note), true),
+                Action::StoreNote(note) => effects.note = Some(note),
                 Action::Send(sent) => effects.sends.push(sent),
                 Action::Answer(responder, answer) => {
                     self.responders.completed.push(Completion::Admin(responder, answer));
@@ -182,14 +182,17 @@ impl<C: Responders> HostCore<C> {
                 Action::FailProposals(refusal) => self.fail_proposals(&refusal),
                 Action::FailCalls(refusal) => self.fail_calls(&refusal),
                 Action::Stop(stopped) => self.stop(&stopped, effects),
-                Action::StoreCheckpoint(job) => effects.checkpoint = Some(*job),
+                Action::StoreCheckpoint(mut job) => {
+                    (job.export, job.review) = (self.jobs.export.take(), self.integrity.review());
+                    effects.checkpoint = Some(*job);
+                }
                 Action::AbandonCheckpoint => {
                     self.jobs.export = None;
                     self.checkpoints.schedule.abandon();
                 }
                 Action::PostponeSnapshot => self.engine.postpone_snapshot(),
-                Action::ReadApproval => self.wants_approval = true,
-                Action::Rewind => self.wants_rewind = true,
+                Action::ReadApproval => effects.reads_approval = true,
+                Action::Rewind => effects.rewinds = true,
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output};
-use quorate_replicator::{Capabilities, OpenError, Tolerance};
+use quorate_replicator::{OpenError, Tolerance};
 
 use super::HostCore;
 use crate::admin::Administration;
@@ -104,11 +104,10 @@ impl<C: Responders> HostCore<C> {
             let is_canonical = !state.has_database() || state.database().has_canonical_snapshots();
             (!is_canonical).then_some("the snapshots of the database are not canonical")
         };
-        let stated = D::CAPABILITIES.map(|it| it.tolerance() == Tolerance::Crashes);
-        let trusts_peers = stated.unwrap_or_else(|| engine.trusts_majority());
+        let trusts_peers = D::CAPABILITIES.tolerance() == Tolerance::Crashes;
         let setup = Setup { group, trusts_peers, not_comparable, is_state_lost, attempts };
         let mut engine = EngineLoop::new(engine, out);
-        engine.may_members_lie |= Capabilities::members_may_lie(D::CAPABILITIES, D::NAME);
+        engine.may_members_lie |= D::CAPABILITIES.members_may_lie();
         // The clock reading must be the engine's first input.
         if let Some(reading) = clock.reading(now) {
             engine.queue(reading);
@@ -127,10 +126,6 @@ impl<C: Responders> HostCore<C> {
             state,
             jobs: Jobs::default(),
             integrity: Integrity::new(setup),
-            note: None,
-            wants_note: false,
-            wants_approval: false,
-            wants_rewind: false,
             shell_fault: FaultKind::Other,
             clock,
             reads: Reads::new(seed),

@@ -73,6 +73,9 @@ impl<C: Responders> HostCore<C> {
         if let Some(oversized) = &self.engine.oversized {
             oversized.show(self.status.driver, self.engine.may_members_lie, status);
         }
+        if let Some(cause) = self.batcher.upgrade.hold.cause() {
+            status.reason = Some(cause.to_string());
+        }
         status.halt = self.integrity.describe_halt();
         status.difference = self.integrity.difference(&self.status);
         if let Some(reason) = &status.halt {

@@ -86,7 +86,7 @@ impl<C: Responders> HostCore<C> {
             }
             match input {
                 Input::SnapshotStaged { index, .. } => self.log.staged(index),
-                Input::Peer { alive: true, .. } => self.batcher.upgrade.peer_up(),
+                Input::Peer { node, alive: true } => self.batcher.upgrade.peer_up(node),
                 Input::Peer { node, alive: false } => {
                     self.batcher.upgrade.peer_down(node);
                     if self.status.proposer() == Some(node) {
@@ -221,7 +221,6 @@ impl<C: Responders> HostCore<C> {
         self.log.installed(index);
         self.checkpoints.installed(now, &self.state, mark);
         self.pool.skip_to(index);
-        self.reads.markers.release(|marker| marker.index <= index);
         self.subscriptions.gap();
         self.engine.queue(Input::Applied { index, state: self.state.history_hash().history });
         self.is_newly_restored = true;

@@ -61,15 +61,15 @@ impl<C: Responders> HostCore<C> {
     ///
     /// Returns the error that proposing the frames would produce.
     pub fn admits(&self, frames: &[HashedFrame]) -> Result<(), ProposeError> {
-        match self.integrity.refusal() {
-            Some(stopped) => Err(stopped.propose_error(false)),
-            None => self.admission.check_local(
-                frames,
-                self.pool.load(None),
-                &self.state,
-                self.agreed_protocol(),
-            ),
+        if let Some(stopped) = self.integrity.refusal() {
+            return Err(stopped.propose_error(false));
         }
+        // An older member may also stop at an operation that it does not know.
+        if let Some(cause) = self.batcher.upgrade.hold.cause() {
+            return Err(ProposeError::Unreachable { problem: cause.to_string() });
+        }
+        let (load, protocol) = (self.pool.load(None), self.agreed_protocol());
+        self.admission.check_local(frames, load, &self.state, protocol)
     }
 
     /// Returns the protocol version that the group has, or rises to with its next batch.
@@ -107,15 +107,10 @@ impl<C: Responders> HostCore<C> {
             self.integrity.check_member_change(change, &self.log)?;
         }
         // An older member would ignore the change, and then have another member list.
-        let supported = self.state.protocol().max(self.batcher.upgrade.accepted(self.engine.get()));
-        if matches!(admin, Admin::Change(MemberChange::SetData { .. }))
-            && supported < ProtocolVersion::V3
+        if let Admin::Change(MemberChange::SetData { .. }) = admin
+            && let Some(cause) = self.batcher.upgrade.hold.cause()
         {
-            let reason = format!(
-                "member data needs protocol version 3, but not all members are known to support \
-                 more than {supported}; upgrade and start all members"
-            );
-            return Err(AdminError::Refused { reason });
+            return Err(AdminError::Refused { reason: cause.to_string() });
         }
         Ok(())
     }

@@ -70,18 +70,6 @@ impl<C: Responders> HostCore<C> {
             && self.checkpoints.schedule.request_if_cheap(self.state.applied())
     }
 
-    /// Returns by how much the next checkpoints may enlarge their file.
-    #[deprecated(note = "use `space_demand`")]
-    pub const fn checkpoint_room(&self) -> u64 {
-        self.checkpoints.schedule.state_bytes().saturating_mul(3)
-    }
-
-    /// Sets whether a large state must not raise the log between two checkpoints.
-    #[deprecated(note = "use `make_room`")]
-    pub const fn set_space_tight(&mut self, is_tight: bool) {
-        self.checkpoints.schedule.is_space_tight = is_tight;
-    }
-
     /// Frees disk space by dropping the older half of the log, regardless of what is retained.
     ///
     /// The next turn trims the entries that the stored checkpoint covers, and starts a checkpoint

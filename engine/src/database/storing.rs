@@ -2,7 +2,6 @@
 
 use std::io;
 
-use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::own_disk::{Export, OwnDisk};
 use quorate_replicator::{GroupId, Pair, planted};
 use quorate_storage::{Changes, CheckpointError, CheckpointStore, CheckpointWrite, Summary};
@@ -11,6 +10,7 @@ use super::chunks::{ChunkReader, ChunkWriter};
 use super::records::{CHECKSUM_KEY, Head, Stamp, omission_record};
 use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
+use crate::legacy;
 use crate::state::checkpoint_protocol;
 
 /// Returns whether the checkpoint of a database is an export, and not only a position.
@@ -85,7 +85,8 @@ pub fn install_export(
     let omissions = omissions.iter().map(|(index, slots)| omission_record(*index, Some(slots)));
     let mut records: Vec<_> = [head.record()].into_iter().chain(omissions).collect();
     records.extend(sessions.iter().map(|(key, value)| Pair::put(key.clone(), value.clone())));
-    if checkpoint_protocol(&head.metadata).map_err(|error| error.problem)? >= ProtocolVersion::V6 {
+    let protocol = checkpoint_protocol(&head.metadata).map_err(|error| error.problem)?;
+    if !legacy::lacks_database_checksum(protocol) {
         // The machine has seen no batch yet, so this asks it for the checksum.
         records.push(Pair::put(vec![CHECKSUM_KEY], Vec::new()));
     }

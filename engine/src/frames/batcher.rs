@@ -9,13 +9,10 @@ mod gathering;
 
 use std::time::Duration;
 
-use quorate_driver_api::{
-    BatchEncoder, BatchHead, Demand, HistoryHash, Input, Now, ProtocolVersion,
-};
+use quorate_driver_api::{BatchEncoder, BatchHead, Demand, HistoryHash, Input, Now};
 use quorate_replicator::planted;
 use quorate_storage::{Body, Seq};
 
-use crate::calls::reads::Markers;
 use crate::config::CoreConfig;
 use crate::engine_loop::EngineLoop;
 use crate::frames::pool::{Pending, Pool, local_calls};
@@ -81,7 +78,7 @@ impl Batcher {
     pub(crate) fn new(config: &CoreConfig) -> Self {
         Self {
             allowance: Allowance { confirmed: None, batches: usize::MAX, must_advance: false },
-            upgrade: Upgrade::new(config.node, config.protocol_max),
+            upgrade: Upgrade::new(config.node, config.protocol_min..=config.protocol_max),
             encoder: BatchEncoder::default(),
             waiting_since: None,
             previous_until: Now::ZERO,
@@ -97,7 +94,6 @@ impl Batcher {
         now: Now,
         engine: &mut EngineLoop,
         pool: &mut Pool,
-        markers: &mut Markers,
         state: &GroupState,
         clock: &GroupClock,
     ) -> bool {
@@ -107,15 +103,14 @@ impl Batcher {
             self.gathering.end_round(now, pool.idle_calls());
         }
         // A deadline of the state machine needs a batch to advance log time, even an empty one.
-        let is_due = pool.placed() == 0
+        let mut needs_batch = pool.placed() == 0
             && (self.allowance.must_advance
                 || self.upgrade.is_due(state.protocol(), engine.get())
                 || clock.batch_due(state).is_some_and(|at| at <= clock.estimate(now)));
-        let mut needs_batch = is_due || markers.are_wanted();
         if !needs_batch && !pool.has_idle() && pool.oldest_copy_at().is_none() {
             return false;
         }
-        let Demand::Here { batches, .. } = engine.get().demand() else { return false };
+        let Demand::Here { batches } = engine.get().demand() else { return false };
         pool.adopt_copies();
         let mut offered = false;
         let unapplied = pool.placed().max(engine.deliveries());
@@ -137,12 +132,10 @@ impl Batcher {
             // If members may lie about the time, the local clock can lag the last batch.
             let log_time = clock.estimate(now).max(state.log_time());
             let protocol = self.upgrade.proposed(state.protocol(), engine.get());
-            let confirmed = self.allowance.confirmed.filter(|_| protocol >= ProtocolVersion::V5);
-            let head =
-                BatchHead { log_time, witness: confirmed.unwrap_or_else(|| state.history_hash()) };
+            let witness = self.allowance.confirmed.unwrap_or_else(|| state.history_hash());
+            let head = BatchHead { log_time, witness };
             let (date, encoder) = (clock.calendar.date(now), &mut self.encoder);
-            let body =
-                encoder.encode_dated(protocol, &head, date, frames.iter().map(Pending::frame));
+            let body = encoder.encode(protocol, &head, date, frames.iter().map(Pending::frame));
             let Some(placed) = engine.propose(now, Body::Frames(body)) else {
                 pool.put_back(frames);
                 break;
@@ -157,7 +150,6 @@ impl Batcher {
             }
             pool.place(placed, log_time, frames);
             pool.begin_sample(now);
-            markers.mark(placed);
             self.waiting_since = None;
             (offered, needs_batch) = (true, false);
         }
@@ -357,7 +349,7 @@ mod tests {
 
         fn offer(&mut self, now: Now) -> bool {
             let Self { batcher, engine, pool, .. } = self;
-            batcher.offer(now, engine, pool, &mut Markers::default(), &state_at(0), &clock())
+            batcher.offer(now, engine, pool, &state_at(0), &clock())
         }
 
         fn wake_at(&self, now: Now) -> Option<Now> {
@@ -448,8 +440,8 @@ mod tests {
     fn refused_batch_returns_to_the_pool_and_its_stall_is_reported_periodically() {
         let (mut engine, inputs) = recorded(Output::default());
         let (mut batcher, mut pool) = (Batcher::new(&config()), pool_with(1..=2));
-        let (state, clock, markers) = (&state_at(0), &clock(), &mut Markers::default());
-        assert!(!batcher.offer(Now::ZERO, &mut engine, &mut pool, markers, state, clock));
+        let (state, clock) = (&state_at(0), &clock());
+        assert!(!batcher.offer(Now::ZERO, &mut engine, &mut pool, state, clock));
         for (ms, notifications, wake_ms) in
             [(0, 0, 100), (99, 0, 100), (100, 1, 200), (150, 0, 200)]
         {

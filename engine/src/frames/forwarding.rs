@@ -39,6 +39,7 @@ use crate::effects::Sent;
 use crate::frames::hashed_frame::HashedFrame;
 use crate::frames::pool::{Load, Pending, Pool};
 use crate::frames::shared_links::Lane;
+use crate::legacy;
 use crate::peers::request_tag::RequestTag;
 use crate::peers::wire::{Forward, Packet, Refusal, Refused};
 use incoming::{Incoming, Last};
@@ -158,7 +159,8 @@ impl Forwarder {
         self.outgoing.set_bytes(pool.forwarded_bytes(), pool.share.rivals.groups);
         let probe = self.outgoing.probe(now);
         if let Some((stream, number)) = probe {
-            let (batch, within) = (self.encoder.encode(&head(0), [].iter()), Duration::ZERO);
+            let (batch, within) =
+                (self.encoder.encode(legacy::FIRST, &head(0), None, [].iter()), Duration::ZERO);
             sends.push(Sent::to_one(
                 to[0],
                 Packet::Forward(Forward { stream, number, within, batch }),
@@ -188,8 +190,12 @@ impl Forwarder {
                 break;
             }
             let Some(deadline) = pool.deadline(&frames) else { continue };
-            let batch =
-                self.encoder.encode(&head(self.next_index), frames.iter().map(Pending::frame));
+            let batch = self.encoder.encode(
+                legacy::FIRST,
+                &head(self.next_index),
+                None,
+                frames.iter().map(Pending::frame),
+            );
             let is_fresh = pool.is_fresh_and_single(&frames);
             let (stream, number) = self.outgoing.next(pool.forward(frames), is_fresh);
             let within = deadline.saturating_sub(now);
@@ -214,8 +220,12 @@ impl Forwarder {
         let mut number = 0;
         for frames in pool.open_forwards() {
             let Some(deadline) = pool.deadline(frames.iter().copied()) else { continue };
-            let batch =
-                self.encoder.encode(&head(self.next_index), frames.into_iter().map(Pending::frame));
+            let batch = self.encoder.encode(
+                legacy::FIRST,
+                &head(self.next_index),
+                None,
+                frames.into_iter().map(Pending::frame),
+            );
             let within = deadline.saturating_sub(now);
             let packet = Packet::Forward(Forward { stream, number, within, batch });
             sends.push(Sent { to: to.clone(), urgent: false, packet });

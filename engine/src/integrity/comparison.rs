@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_driver_api::{Now, ProtocolVersion};
+use quorate_driver_api::Now;
 use quorate_replicator::application::{Digests, Review};
 use quorate_replicator::own_disk::Export;
 use quorate_replicator::{AdminError, NodeId, planted};
@@ -246,15 +246,10 @@ impl Comparison {
     }
 
     /// Checks that a comparison on demand is possible.
-    pub(super) fn check(
-        &self,
-        status: &Status,
-        protocol: ProtocolVersion,
-    ) -> Result<(), AdminError> {
+    pub(super) fn check(&self, status: &Status) -> Result<(), AdminError> {
         Err(not_compared(match self.not_comparable {
             Some(reason) => reason,
             None if !status.has_others() => "the group has no other member",
-            None if protocol < ProtocolVersion::V5 => "it needs protocol version 5",
             None => return Ok(()),
         }))
     }

@@ -1,12 +1,12 @@
 //! Keeps a state that may be wrong out of its copies: checkpoints, snapshots and backups.
 
-use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::application::Review;
 use quorate_replicator::{BackupSourceError, planted};
 use quorate_storage::Index;
 
 use super::comparison::not_compared;
 use super::{Integrity, Replica};
+use crate::legacy;
 use crate::log::progress::LogProgress;
 use crate::state::GroupState;
 use crate::status::Status;
@@ -74,7 +74,7 @@ impl Integrity {
     pub(super) fn checkpoint_stored(&mut self, index: Index, replica: Replica<'_>) {
         self.gate.set_rejection(None);
         if let Some(digests) = self.gate.take_digests()
-            && replica.state.protocol() >= ProtocolVersion::V5
+            && !legacy::lacks_confirmation(replica.state.protocol())
         {
             self.comparison.add_own(index, digests, replica.status, &mut self.actions);
         }

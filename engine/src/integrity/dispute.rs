@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_driver_api::{HISTORY_ADVICE, HistoryHash, Now, ProtocolVersion};
+use quorate_driver_api::{HISTORY_ADVICE, HistoryHash, Now};
 use quorate_replicator::AdminError;
 use quorate_storage::Index;
 
 use super::condition::{Change, Dispute};
 use super::{Condition, FaultKind, Integrity, PeerMessage, Replica};
 use crate::frames::batcher::Allowance;
+use crate::legacy;
 use crate::state::GroupState;
 use crate::state::other_outcomes::OtherOutcomes;
 use crate::status::Status;
@@ -51,15 +52,11 @@ impl Integrity {
         self.confirmation.confirmed().index
     }
 
-    /// Returns why the values cannot be compared on demand under the version `protocol`.
-    pub(crate) fn check_comparison(
-        &self,
-        status: &Status,
-        protocol: ProtocolVersion,
-    ) -> Result<(), AdminError> {
+    /// Returns why the values cannot be compared on demand.
+    pub(crate) fn check_comparison(&self, status: &Status) -> Result<(), AdminError> {
         match self.refusal() {
             Some(refusal) => Err(refusal.admin_error()),
-            None => self.comparison.check(status, protocol),
+            None => self.comparison.check(status),
         }
     }
 
@@ -91,7 +88,7 @@ impl Integrity {
     /// Returns whether the history counts only once a majority has confirmed it.
     #[inline]
     pub(super) fn needs_confirmation(&self, state: &GroupState) -> bool {
-        self.trusts_peers && state.protocol() >= ProtocolVersion::V5
+        self.trusts_peers && !legacy::lacks_confirmation(state.protocol())
     }
 
     /// Returns whether history hashes can be compared now. They are unavailable while the state is

@@ -1,6 +1,6 @@
 //! Halts the replica at a panic of the application, and goes on once the members skip that step.
 
-use quorate_driver_api::{Now, ProtocolVersion};
+use quorate_driver_api::Now;
 use quorate_replicator::{AdminError, MemberChange, NodeId, Position, Voting, planted};
 use quorate_storage::Index;
 
@@ -10,6 +10,7 @@ use super::skip_vote::{Next, SkipVote};
 use super::{
     Action, BatchPanic, Condition, FaultKind, Integrity, Panic, PeerMessage, Replica, Stopped,
 };
+use crate::legacy;
 use crate::log::progress::LogProgress;
 use crate::panics::panic_at;
 use crate::state::skip::Skip;
@@ -66,7 +67,7 @@ impl Integrity {
         };
         let description = format!("{culprit} panics at {}: {message:.500}", skip.position);
         let can_rewind = self.keeps_notes && replica.checkpoints.schedule.stores();
-        if !can_rewind || protocol < ProtocolVersion::V5 {
+        if !can_rewind || legacy::lacks_skips(protocol) {
             self.culprit = Some(skip);
             return self.fail(FaultKind::Panic, panic_at(index, &description));
         }

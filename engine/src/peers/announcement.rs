@@ -1,7 +1,7 @@
 //! A member's statement of the protocol versions that it can use.
 //!
-//! An announcement travels as the refusal of a reserved stream. Nodes of release a58d63e ignore the
-//! refusal of a stream that they have not opened, and [`Packet`] needs no new variant.
+//! An announcement travels as the refusal of a reserved stream. The oldest nodes know no other
+//! [`Packet`] for it, and ignore the refusal of a stream that they have not opened.
 
 use crate::peers::wire::{Packet, Refusal, Refused};
 

@@ -2,11 +2,12 @@
 //!
 //! Consensus messages name their group, but forwarded frames and admin requests do not. A transport
 //! with a wrong address could deliver them to a node of another cluster. The sender therefore puts
-//! a tag into the upper half of the request's id, which older nodes treat as opaque.
+//! a tag into the upper half of the request's id.
 
-use quorate_driver_api::{ProtocolVersion, msgpack};
+use quorate_driver_api::msgpack;
 use quorate_replicator::HistoryId;
 
+use crate::legacy;
 use crate::state::GroupState;
 
 /// The tag that a node puts on its own requests, and expects on those of its peers.
@@ -17,14 +18,14 @@ use crate::state::GroupState;
 pub(crate) struct RequestTag {
     history: Option<HistoryId>,
     term: Option<u64>,
-    /// Only with protocol version 6 do all members set tags.
+    /// Whether all members set tags.
     is_required: bool,
 }
 
 impl RequestTag {
     #[inline]
     pub(crate) fn of(state: &GroupState) -> Self {
-        let is_required = state.protocol() >= ProtocolVersion::V6;
+        let is_required = !legacy::lacks_request_tags(state.protocol());
         Self { history: state.history_id(), term: None, is_required }
     }
 

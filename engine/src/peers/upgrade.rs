@@ -14,16 +14,25 @@
 //!    batch on. They repeat that while batches are applied. An idle group repeats it ever more
 //!    rarely, and only while a lost announcement may hold its version back.
 //!
+//! The oldest version that a node proposes needs no agreement, unless a member [holds](super::hold)
+//! the node.
+//!
 //! None of this is stored. The version itself is part of the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use quorate_driver_api::{Engine, Now, ProtocolVersion};
 use quorate_replicator::{Backoff, NodeId};
 
 use crate::effects::Sent;
+use crate::engine_loop::EngineLoop;
+use crate::legacy;
 use crate::peers::announcement::Announcement;
+use crate::peers::hold::{Cause, Group, Hold};
+use crate::state::GroupState;
+use crate::time::deadline::sooner;
 
 /// How often a busy node repeats its announcement, which may get lost.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +45,9 @@ pub(crate) struct Upgrade {
     node: NodeId,
     /// See [`CoreConfig::protocol_max`](crate::CoreConfig::protocol_max).
     supported: ProtocolVersion,
+    /// See [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min).
+    oldest: ProtocolVersion,
+    pub(crate) hold: Hold,
     /// This node proposes no rise beyond this version.
     pub(crate) limit: ProtocolVersion,
     /// For each member, the highest support and the latest acceptance that it has announced.
@@ -50,10 +62,14 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
-    pub(crate) const fn new(node: NodeId, supported: ProtocolVersion) -> Self {
+    /// Creates the state of a node that proposes these `versions`.
+    pub(crate) fn new(node: NodeId, versions: RangeInclusive<ProtocolVersion>) -> Self {
+        let (oldest, newest) = versions.into_inner();
         Self {
             node,
-            supported,
+            supported: newest.max(oldest),
+            oldest,
+            hold: Hold::new(oldest),
             limit: ProtocolVersion::NEWEST,
             announced: BTreeMap::new(),
             repeat_at: Now::ZERO,
@@ -61,6 +77,24 @@ impl Upgrade {
             idle_pauses: Backoff::new(REPEAT_INTERVAL, IDLE_PAUSE_MAX),
             has_new_peer: false,
         }
+    }
+
+    /// Finds out whether this node is held.
+    #[inline]
+    pub(crate) fn review(&mut self, state: &GroupState, engine: &EngineLoop) {
+        self.hold.cause = if state.protocol() >= self.oldest {
+            None
+        } else {
+            let (has_batches, may_members_lie) = (state.applied() > 0, engine.may_members_lie);
+            let group = Group { has_batches, may_members_lie };
+            let member = self.hold.causes(members(engine.get()), group).next();
+            member.or((self.limit < self.oldest).then_some(Cause::FirstGroup))
+        };
+    }
+
+    /// Raises `agreed` to the oldest version that this node proposes, unless the node is held.
+    fn at_least_oldest(&self, agreed: ProtocolVersion) -> ProtocolVersion {
+        if self.hold.cause.is_some() { agreed } else { agreed.max(self.oldest) }
     }
 
     /// Returns the version of this node's next batch, in a group that is at version `current`.
@@ -73,21 +107,22 @@ impl Upgrade {
             return current;
         }
         let accepted = self.lowest(&members(engine), |it| it.accepted.min(it.supported));
-        current.max(accepted.min(self.limit))
+        current.max(self.at_least_oldest(accepted.min(self.limit)))
     }
 
     /// Returns whether to propose a batch just to raise the protocol version. If the group waited
-    /// for a write, a member could fail meanwhile and block the upgrade. A single node can wait.
+    /// for a write, a member could fail meanwhile and block the upgrade. A single node waits
+    /// for a write, so that a look at old data does not upgrade it.
     #[inline]
     pub(crate) fn is_due(&self, current: ProtocolVersion, engine: &dyn Engine) -> bool {
         current < self.supported
-            && self.announced.values().any(|it| it.accepted > current.number())
+            && !self.announced.is_empty()
             && self.proposed(current, engine) > current
     }
 
-    /// Returns the newest version that all members are known to support.
+    /// Returns the newest version for which this node votes.
     pub(crate) fn accepted(&self, engine: &dyn Engine) -> ProtocolVersion {
-        self.lowest(&members(engine), |it| it.supported)
+        self.at_least_oldest(self.lowest(&members(engine), |it| it.supported))
     }
 
     /// Returns the announcement that is due in this turn, if any.
@@ -123,9 +158,9 @@ impl Upgrade {
         self.announce(members)
     }
 
-    /// Returns when [`due`](Self::due) must be called again.
-    pub(crate) const fn wake_at(&self) -> Option<Now> {
-        self.idle_check_at
+    /// Returns when the next announcement or hand-over may be due.
+    pub(crate) fn wake_at(&self) -> Option<Now> {
+        sooner(self.idle_check_at, self.hold.wake_at())
     }
 
     /// Returns whether the node has peers, of which none is known to hold the group at `current`.
@@ -145,6 +180,7 @@ impl Upgrade {
         announcement: Announcement,
         engine: &dyn Engine,
     ) -> Option<Sent> {
+        self.hold.announced(from, announcement.supported);
         let members = members(engine);
         let before = self.lowest(&members, |it| it.supported);
         let is_new = members.contains(&from) && !self.announced.contains_key(&from);
@@ -159,12 +195,14 @@ impl Upgrade {
     }
 
     /// Makes an announcement due, because a peer has connected.
-    pub(crate) const fn peer_up(&mut self) {
+    pub(crate) fn peer_up(&mut self, node: NodeId) {
+        self.hold.peer_up(node);
         self.has_new_peer = true;
     }
 
     /// Forgets the acceptance of a member that is down. It may return with an older program.
     pub(crate) fn peer_down(&mut self, node: NodeId) {
+        self.hold.peer_down(node);
         if let Some(known) = self.announced.get_mut(&node) {
             known.accepted = Announcement::SILENT.accepted;
         }
@@ -185,13 +223,13 @@ impl Upgrade {
     ) -> ProtocolVersion {
         // A joining node may not know the members yet.
         if members.is_empty() {
-            return ProtocolVersion::V1;
+            return legacy::FIRST;
         }
         let others = members.iter().filter(|node| **node != self.node);
         let lowest = others
             .map(|node| version(self.announced.get(node).unwrap_or(&Announcement::SILENT)))
             .fold(self.supported.number(), u8::min);
-        ProtocolVersion::from_number(lowest).unwrap_or(ProtocolVersion::V1)
+        ProtocolVersion::from_number(lowest).unwrap_or(legacy::FIRST)
     }
 }
 
@@ -216,7 +254,7 @@ mod tests {
     fn first_of_three(supported: ProtocolVersion) -> (Upgrade, Recorder) {
         let (mut engine, _) = Recorder::new();
         (engine.status.members, engine.status.learners) = (vec![node(1), node(2)], vec![node(3)]);
-        (Upgrade::new(node(1), supported), engine)
+        (Upgrade::new(node(1), V1..=supported), engine)
     }
 
     fn versions(upgrade: &Upgrade, engine: &Recorder) -> (ProtocolVersion, ProtocolVersion) {
@@ -282,7 +320,7 @@ mod tests {
     fn idle_node_announces_when_a_peer_has_connected_and_the_members_are_known() {
         let (mut upgrade, engine) = first_of_three(V2);
         assert_eq!(upgrade.due(Now::ZERO, false, V1, &engine), None);
-        upgrade.peer_up();
+        upgrade.peer_up(node(2));
         let (mut founding, _) = Recorder::new();
         founding.status.members.clear();
         assert_eq!(upgrade.due(Now::ZERO, false, V1, &founding), None);
@@ -294,7 +332,7 @@ mod tests {
     fn idle_node_repeats_its_announcement_only_while_the_group_may_rise() {
         let repeats = |announcement: Option<Announcement>, current| {
             let (mut upgrade, engine) = first_of_three(V2);
-            upgrade.peer_up();
+            upgrade.peer_up(node(2));
             upgrade.due(Now::ZERO, false, current, &engine).unwrap();
             announcement.map(|it| upgrade.receive(node(2), it, &engine));
             let next = || {

@@ -4,6 +4,7 @@ use quorate_driver_api::{ProtocolVersion, StateHash};
 use quorate_replicator::{FrameId, LogTime, Outcomes, Rejection, SessionId};
 use quorate_storage::Index;
 
+use crate::legacy;
 use crate::state::frame_outcome::FrameOutcome;
 
 /// The hash chain of a group: H(i) = BLAKE3(H(i-1), position, log time, ids, outcomes, replies,
@@ -61,7 +62,7 @@ impl History {
         scratch.add(&epoch.to_le_bytes());
         scratch.add(&index.to_le_bytes());
         scratch.add(&log_time.as_ms().to_le_bytes());
-        if protocol == ProtocolVersion::V1 {
+        if legacy::hashes_in_full(protocol) {
             add_in_full(scratch, frame_outcomes, outcomes);
         } else {
             scratch.add(&[protocol.number()]);

@@ -4,11 +4,11 @@
 //! [void](quorate_replicator::Outcomes::void) ones with their highest bit set. Earlier programs
 //! ignore the second part.
 
-use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::{BatchFrame, planted};
 use quorate_storage::Index;
 
 use super::GroupState;
+use crate::legacy;
 use crate::state::frame_outcome::FrameOutcome;
 
 const VOID: u32 = 1 << 31;
@@ -34,10 +34,9 @@ impl GroupState {
         self.omissions.insert(index, omitted.map(|(slot, _)| slot).chain(voids).collect());
     }
 
-    /// After a restore, records that void frames up to the checkpoint may be unmarked. Programs
-    /// with protocol version 4 had replicated types, but did not always mark void frames.
+    /// After a restore, records that void frames up to the checkpoint may be unmarked.
     pub(super) fn doubt_voids(&mut self) {
-        if self.protocol == ProtocolVersion::V4
+        if legacy::may_lack_void_marks(self.protocol)
             && !self.has_database()
             && self.application().is_some()
             && self.knows_voids_from(self.applied())

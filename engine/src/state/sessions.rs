@@ -18,6 +18,7 @@ use quorate_replicator::{
 };
 
 use crate::frames::content::Content;
+use crate::legacy;
 use crate::state::frame_outcome::FrameOutcome;
 use session::{GroupPosition, Outcome, Session};
 use stored::{SessionChanges, StoredSession, Written};
@@ -224,7 +225,7 @@ impl Sessions {
         now: LogTime,
         protocol: ProtocolVersion,
     ) -> Result<(), Rejection> {
-        let is_strict = protocol >= ProtocolVersion::V6;
+        let is_strict = !legacy::has_long_signed_opens(protocol);
         // Every release of the client chooses half of the idle timeout.
         let validity_ms = if is_strict { self.limits.idle_ms / 2 } else { self.limits.idle_ms };
         // The client got the log time from a node, which may have lied in order to replay the open

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::{Duties, HostCore, Note, Stamp, Start};
+use quorate_engine::{HostCore, Note, Stamp, Start};
 use quorate_replicator::application::{Application, Culprit, Step};
 use quorate_replicator::*;
 use quorate_storage::Recovered;
@@ -58,11 +58,6 @@ fn open() -> Harness {
     node
 }
 
-fn duties(node: &mut Harness) -> Duties {
-    node.turn();
-    node.core.take_duties(&node.effects)
-}
-
 fn read(node: &mut Harness) {
     let bound = Duration::from_secs(9);
     node.core.read(node.now, Consistency::Bounded(bound), node.now + bound, 0, &mut node.effects);
@@ -77,10 +72,11 @@ fn bounded_read_waits_until_the_rewind_has_rebuilt_the_state() {
     node.run();
     assert!(matches!(node.reads.pop(), Some((_, Ok(_)))));
     assert!(matches!(node.decide(frame(1, 2, "panic")), Err(ProposeError::Faulted { .. })));
-    let halted = duties(&mut node);
-    assert!(halted.reads_approval && !halted.rewinds);
-    node.core.set_approval(halted.note.unwrap().panic.map(|panic| panic.skip.position));
-    assert!(duties(&mut node).rewinds);
+    node.turn();
+    assert!(node.effects.reads_approval && !node.effects.rewinds);
+    node.core.set_approval(node.effects.note.take().unwrap().panic.map(|it| it.skip.position));
+    node.turn();
+    assert!(node.effects.rewinds);
 
     // The state is first half changed, and then as old as the checkpoint.
     read(&mut node);
@@ -90,7 +86,8 @@ fn bounded_read_waits_until_the_rewind_has_rebuilt_the_state() {
     };
     node.core.rewind(node.now, None, Box::new(read_log), &mut node.effects);
     read(&mut node);
-    let job = duties(&mut node).job.unwrap();
+    node.turn();
+    let job = node.effects.job.take().unwrap();
     assert_eq!(node.reads, []);
 
     node.core.job_finished(node.now, job.run(Stamp::default(), &mut || true), &mut node.effects);

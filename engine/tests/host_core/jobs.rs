@@ -21,7 +21,7 @@ fn checkpoint_is_at_its_boundary_although_a_fast_batch_follows_the_slow_one() {
     node.now += Duration::from_secs(1);
     node.flush();
     node.turn();
-    let job = node.core.take_duties(&node.effects).job.unwrap();
+    let job = node.effects.job.take().unwrap();
     node.flush();
     node.core.job_finished(node.now, job.run(Stamp::default(), &mut || true), &mut node.effects);
     node.turn();

@@ -4,6 +4,7 @@ mod epochs;
 mod exactly_once;
 mod halts;
 mod harness;
+mod holds;
 mod jobs;
 mod order;
 mod oversized;

@@ -560,7 +560,12 @@ fn of_frames(frames: &[Frame]) -> Body {
 
 fn headed(log_time: u64, witness: quorate_engine::HistoryHash, frames: &[Frame]) -> Body {
     let head = quorate_engine::BatchHead { log_time: LogTime::from_ms(log_time), witness };
-    Body::Frames(quorate_engine::BatchEncoder::default().encode(&head, frames.iter()))
+    Body::Frames(quorate_engine::BatchEncoder::default().encode(
+        quorate_engine::ProtocolVersion::NEWEST,
+        &head,
+        None,
+        frames.iter(),
+    ))
 }
 
 /// A batch with this log time that another node proposed before it had applied anything.
@@ -1262,5 +1267,10 @@ fn incomplete_or_oversized_signed_runs_are_refused() {
 fn encode_unchecked(frames: &[Frame]) -> Bytes {
     let witness = quorate_engine::HistoryHash { index: 0, history: [0; 32] };
     let head = quorate_engine::BatchHead { log_time: LogTime::ZERO, witness };
-    quorate_engine::BatchEncoder::default().encode(&head, frames.iter())
+    quorate_engine::BatchEncoder::default().encode(
+        quorate_engine::ProtocolVersion::NEWEST,
+        &head,
+        None,
+        frames.iter(),
+    )
 }

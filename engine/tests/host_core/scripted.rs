@@ -1,4 +1,4 @@
-//! A scripted engine, and tests of released proposals, lost proposals and read markers.
+//! A scripted engine, and tests of released proposals, lost proposals and reads.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use quorate_engine::engine::{
 };
 use quorate_engine::{CoreConfig, Fetched};
 use quorate_replicator::*;
+use quorate_replicator::{Capabilities, Tolerance};
 use quorate_storage::{Body, Entry, Record, Tag};
 
 use crate::harness::*;
@@ -26,6 +27,8 @@ pub(crate) struct Script {
     pub(crate) other_proposers: Vec<NodeId>,
     /// The voters in the status.
     pub(crate) voters: Vec<NodeId>,
+    /// Whether the status shows that the other voters have caught up.
+    pub(crate) has_current_peers: bool,
     /// Whether the engine writes the batches that it accepts.
     pub(crate) writes_batches: bool,
     pub(crate) batch_delay_max: Duration,
@@ -80,6 +83,7 @@ struct ScriptedEngine(Scripted, u64);
 
 impl EngineDriver for Scripted {
     const NAME: &'static str = "scripted";
+    const CAPABILITIES: Capabilities = Capabilities::new(Tolerance::SingleNode, &[]);
     type Config = ();
 
     fn open(&self, (): &(), _: Opening, out: &mut Output) -> Result<Box<dyn Engine>, String> {
@@ -188,7 +192,14 @@ impl Engine for ScriptedEngine {
         let script = self.0.0.lock().unwrap();
         let proposer = script.led_by.or(Some(NodeId::new(1))).filter(|_| !script.has_no_proposer);
         let members = script.voters.clone();
-        EngineStatus { term: 1, proposer, members, ..EngineStatus::new(Role::Leader) }
+        let others = members.iter().filter(|node| Some(**node) != proposer);
+        let current = |node: &NodeId| {
+            let mut peer = PeerStatus::new(*node);
+            peer.lag = Some(0);
+            peer
+        };
+        let peers = others.filter(|_| script.has_current_peers).map(current).collect();
+        EngineStatus { term: 1, proposer, members, peers, ..EngineStatus::new(Role::Leader) }
     }
 }
 
@@ -451,29 +462,6 @@ fn local_read_is_exempt_from_the_read_limit() {
     let answers: Vec<_> =
         harness.reads.iter().map(|(responder, read)| (*responder, read.is_ok())).collect();
     assert_eq!(answers, [(2, false), (3, true)]);
-}
-
-#[test]
-#[expect(deprecated, reason = "the answer must keep working")]
-fn reads_through_the_log_wait_for_a_marker_that_began_after_them() {
-    let (script, mut harness) = open();
-    script.with(|script| script.read_answer = Some(ReadAnswer::ThroughLog));
-    harness.core.read(
-        harness.now,
-        Consistency::Linearizable,
-        harness.now + LONG,
-        1,
-        &mut harness.effects,
-    );
-    harness.turn();
-    let marker = script.take(&mut harness);
-    assert!(harness.reads.is_empty());
-    // The marker is overtaken: another one is needed.
-    script.deliver(&mut harness, Entry { tag: tag(200), body: Body::Empty, ..marker });
-    assert!(harness.reads.is_empty());
-    let marker = script.take(&mut harness);
-    script.deliver(&mut harness, marker);
-    assert!(matches!(harness.reads[..], [(1, Ok(Position { index: 2, .. }))]));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
+use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::*;
 use quorate_storage::{Body, Entry, Tag};
 
@@ -77,7 +77,12 @@ fn entry(index: u64, witness: HistoryHash) -> Entry {
 
 fn stamped(index: u64, witness: HistoryHash, log_time: LogTime) -> Entry {
     let head = BatchHead { log_time, witness };
-    let body = Body::Frames(BatchEncoder::default().encode(&head, [].iter()));
+    let body = Body::Frames(BatchEncoder::default().encode(
+        ProtocolVersion::NEWEST,
+        &head,
+        None,
+        [].iter(),
+    ));
     Entry { index, tag: Tag::ZERO, head: Bytes::new(), body }
 }
 

@@ -11,19 +11,26 @@ use quorate_storage::{Body, Entry, Tag};
 use crate::harness::*;
 use crate::scripted::*;
 
-const TWO: NodeId = NodeId::new(2);
+pub(crate) const TWO: NodeId = NodeId::new(2);
+
+/// Returns the configuration of a node that may propose every version.
+fn agreeing() -> CoreConfig {
+    let mut config = config();
+    config.protocol_min = ProtocolVersion::V1;
+    config
+}
 
 fn checkpointing(protocol_max: ProtocolVersion) -> CoreConfig {
-    let mut config = config();
+    let mut config = agreeing();
     (config.protocol_max, config.checkpoint.log_bytes) = (protocol_max, 1);
     config
 }
 
-fn protocol(harness: &Harness) -> u8 {
+pub(crate) fn protocol(harness: &Harness) -> u8 {
     harness.core.status().protocol.unwrap()
 }
 
-fn format_of(entry: &Entry) -> u8 {
+pub(crate) fn format_of(entry: &Entry) -> u8 {
     let Body::Frames(bytes) = &entry.body else { panic!("{entry:?}") };
     bytes[1]
 }
@@ -34,13 +41,13 @@ fn store_all(harness: &mut Harness) {
     }
 }
 
-fn one_of_two() -> (Scripted, Harness) {
-    let (script, harness) = open();
+pub(crate) fn one_of_two(config: CoreConfig) -> (Scripted, Harness) {
+    let (script, harness) = open_with(config);
     script.with(|script| script.voters = vec![NodeId::new(1), TWO]);
     (script, harness)
 }
 
-fn announcement(supported: u8, accepted: u8) -> Packet {
+pub(crate) fn announcement(supported: u8, accepted: u8) -> Packet {
     let (stream, number) = (u64::from_be_bytes(*b"protocol"), [supported, accepted]);
     Packet::Refused(Refused {
         stream,
@@ -49,16 +56,16 @@ fn announcement(supported: u8, accepted: u8) -> Packet {
     })
 }
 
-fn receive(harness: &mut Harness, packet: Packet) {
+pub(crate) fn receive(harness: &mut Harness, packet: Packet) {
     harness.core.packet(harness.now, TWO, packet, &mut harness.effects);
     harness.turn();
 }
 
 /// Returns another node's empty batch that follows the applied ones.
-fn next_batch(harness: &Harness, protocol: ProtocolVersion) -> Entry {
+pub(crate) fn next_batch(harness: &Harness, protocol: ProtocolVersion) -> Entry {
     let GroupStatus { applied: index, history, log_time, .. } = harness.core.status();
     let head = BatchHead { log_time, witness: HistoryHash { index, history } };
-    let body = Body::Frames(BatchEncoder::default().encode_as(protocol, &head, [].iter()));
+    let body = Body::Frames(BatchEncoder::default().encode(protocol, &head, None, [].iter()));
     Entry { index: index + 1, tag: Tag([9; 32]), head: Bytes::new(), body }
 }
 
@@ -100,8 +107,20 @@ fn version_survives_replay_checkpoint_and_driver_switch_on_a_held_node() {
 }
 
 #[test]
+fn single_node_raises_old_data_with_its_first_write_and_not_by_opening() {
+    let mut harness = Harness::open(checkpointing(ProtocolVersion::V4));
+    harness.open_session(1);
+    let mut harness = harness.restart(config());
+    harness.pass(1000);
+    harness.run();
+    assert_eq!((protocol(&harness), harness.core.status().applied), (4, 1));
+    harness.decide(frame(1, 1, "a")).unwrap();
+    assert_eq!(protocol(&harness), 6);
+}
+
+#[test]
 fn proposer_raises_the_version_once_every_member_accepts_it() {
-    let (script, mut harness) = one_of_two();
+    let (script, mut harness) = one_of_two(agreeing());
     let decide = |harness: &mut Harness| {
         harness.propose(Frame::open_session(session(1), shard()), LONG);
         let entry = script.take(harness);
@@ -122,7 +141,7 @@ fn proposer_raises_the_version_once_every_member_accepts_it() {
 
 #[test]
 fn idle_node_wakes_to_repeat_its_announcement() {
-    let (_script, mut harness) = one_of_two();
+    let (_script, mut harness) = one_of_two(agreeing());
     harness.core.input(Input::Peer { node: TWO, alive: true });
     let mut times = Vec::new();
     for _ in 0..20 {
@@ -139,7 +158,7 @@ fn idle_node_wakes_to_repeat_its_announcement() {
 
 #[test]
 fn validator_defers_a_newer_batch_until_every_member_supports_it() {
-    let (script, mut harness) = one_of_two();
+    let (script, mut harness) = one_of_two(agreeing());
     let check = |harness: &mut Harness| {
         let candidate = next_batch(harness, ProtocolVersion::V2);
         script.with(|script| script.candidate = Some(candidate));
@@ -154,7 +173,7 @@ fn validator_defers_a_newer_batch_until_every_member_supports_it() {
 #[test]
 fn older_batch_does_not_lower_the_version() {
     let history_after = |protocols: [ProtocolVersion; 2]| {
-        let (script, mut harness) = one_of_two();
+        let (script, mut harness) = one_of_two(agreeing());
         for protocol in protocols {
             let entry = next_batch(&harness, protocol);
             script.deliver(&mut harness, entry);

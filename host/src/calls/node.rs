@@ -50,7 +50,7 @@ const END_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct HostNode {
     pub(crate) node: NodeId,
     pub(crate) driver: &'static str,
-    pub(crate) capabilities: Option<Capabilities>,
+    pub(crate) capabilities: Capabilities,
     pub(crate) durability: Durability,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) requests_max: usize,
@@ -335,7 +335,7 @@ impl Replicator for HostNode {
         }
         let mut status = Status::new(self.node, self.driver, self.durability, health);
         status.groups = groups;
-        status.capabilities = self.capabilities;
+        status.capabilities = Some(self.capabilities);
         status.added_groups = self.groups - self.routing.home_groups;
         status
     }
@@ -398,10 +398,7 @@ impl Replicator for HostNode {
         change: MemberChange,
         within: Duration,
     ) -> Result<(), AdminError> {
-        if self
-            .capabilities
-            .is_some_and(|it| it.lacking().any(|it| it == Capability::MemberChanges))
-        {
+        if self.capabilities.lacking().any(|it| it == Capability::MemberChanges) {
             let reason = format!("driver {} does not offer changes of members", self.driver);
             return Err(AdminError::Refused { reason });
         }

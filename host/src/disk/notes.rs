@@ -122,24 +122,6 @@ impl Notes {
         copies.iter().chain([&name]).try_for_each(|it| self.give_to_node(it))
     }
 
-    /// Keeps older releases from starting, by recording lost entries only in the plain note file.
-    ///
-    /// An older release reads only that file, and cannot detect that the end of the log is lost.
-    /// This release reads the inventory's copies of the note, and so checks the log again at each
-    /// start.
-    pub(crate) fn bar_older_programs(&self, cause: String) -> io::Result<()> {
-        let group = GroupId::new(0);
-        let mut note = self.read(group)?;
-        // Without copies, this release would read the plain file too. Writing existing copies
-        // again would lift an earlier bar for a moment.
-        let copy = format!("{group}.note.1");
-        if !self.root.list("inventory")?.contains(&copy) {
-            self.write(group, &note)?;
-        }
-        note.lost_entries.get_or_insert(cause);
-        replace_file(&*self.root, &format!("{group}.note"), &note.encode(self.store))
-    }
-
     /// Asks the node to skip the step at `position`.
     ///
     /// # Errors

@@ -46,12 +46,11 @@ pub fn repair(
 impl Offline<'_> {
     /// See [`Hosted::check_repair`](crate::Hosted::check_repair).
     pub(crate) fn check_repair(&self, only: Option<GroupId>) -> Result<(), OpenError> {
-        let why = match self.driver.capabilities().map(|it| it.offers(Capability::Repair)) {
-            Some(false) => Some("it has no peers that send snapshots on request".into()),
+        let why = match self.driver.capabilities().offers(Capability::Repair) {
+            false => Some("it has no peers that send snapshots on request".into()),
             // Ignore errors, and trust the declared capability: unreadable data may be the very
             // reason for the repair.
-            Some(true) => self.snapshot_refusal(only).unwrap_or_default(),
-            None => self.snapshot_refusal(only)?,
+            true => self.snapshot_refusal(only).unwrap_or_default(),
         };
         let Some(why) = why else { return Ok(()) };
         let name = self.driver.name();

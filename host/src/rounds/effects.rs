@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_engine::{Duties, MachineJob};
+use quorate_engine::MachineJob;
 use quorate_replicator::Event;
 
 use super::Rounds;
@@ -19,7 +19,6 @@ impl Rounds {
         &mut self,
         now: Duration,
         group: usize,
-        duties: Duties,
     ) -> Result<(), quorate_storage::LogError> {
         let slot = &mut self.groups[group];
         let (core, effects) = (&mut slot.core, &mut slot.effects);
@@ -51,7 +50,7 @@ impl Rounds {
             }
             None => {}
         }
-        if let Some(job) = duties.job {
+        if let Some(job) = effects.job.take() {
             self.start_job(now, group, job);
         }
         let GroupSlot { core, effects, .. } = &mut self.groups[group];
@@ -93,9 +92,11 @@ impl Rounds {
             if self.room.as_ref().is_some_and(|room| room.actions.revokes_pins) {
                 worker.submit(CheckpointWork::RevokePins(group));
             }
-            worker.submit(CheckpointWork::Store(group, job, duties.export, duties.review));
+            worker.submit(CheckpointWork::Store(group, job));
         }
-        if let (true, Some(worker)) = (duties.rewinds, &mut self.checkpoints) {
+        if let (true, Some(worker)) =
+            (std::mem::take(&mut slot.effects.rewinds), &mut self.checkpoints)
+        {
             worker.submit(CheckpointWork::Rewind(group));
         }
         if let (Some(index), Some(worker)) = (slot.effects.install.take(), &mut self.checkpoints) {

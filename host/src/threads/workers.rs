@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use quorate_engine::{
     CheckpointJob, Fetch, Fetched, RecoveredCheckpoint, catch_panic, store_export, store_position,
 };
-use quorate_replicator::application::Review;
 use quorate_replicator::own_disk::Export;
 use quorate_replicator::{Backoff, GroupId};
 use quorate_storage::{
@@ -106,7 +105,7 @@ impl<J: Send + 'static> Worker<J> {
 /// A job for the checkpoint thread, with the index of its group.
 pub(crate) enum CheckpointWork {
     /// Store a checkpoint, with the content of a database if it is an export.
-    Store(usize, CheckpointJob, Option<Export>, Option<Review>),
+    Store(usize, CheckpointJob),
     /// Provide the newest checkpoint for a core that rewinds.
     Rewind(usize),
     /// Read the whole newest checkpoint, expected at this index, and report its seal.
@@ -224,7 +223,8 @@ impl Checkpoints {
         match job {
             // The log still has all that this checkpoint would hold, and no engine awaits a seal.
             CheckpointWork::Store(..) | CheckpointWork::Seal(..) if self.deadline.has_passed() => {}
-            CheckpointWork::Store(group, mut job, export, review) => {
+            CheckpointWork::Store(group, mut job) => {
+                let (export, review) = (job.export.take(), job.review.take());
                 let (index, deadline) = (job.index, self.deadline.clone());
                 // `store` discards the pairs if this cuts them short.
                 job.machine = Box::new(job.machine.take_while(move |_| !deadline.has_passed()));
@@ -458,6 +458,8 @@ mod tests {
             own: Vec::new(),
             machine: Box::new((0..400).map(pair)),
             host: Box::new(std::iter::empty()),
+            export: None,
+            review: None,
         }
     }
 
@@ -473,7 +475,7 @@ mod tests {
         let (shared, deadline) = (Arc::clone(shared), CloseDeadline::default());
         let mut worker =
             checkpoints(vec![store], false, None, log.reader(), shared, deadline).unwrap();
-        job.into_iter().for_each(|job| worker.submit(CheckpointWork::Store(0, job, None, None)));
+        job.into_iter().for_each(|job| worker.submit(CheckpointWork::Store(0, job)));
         assert!(worker.join());
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_conformance::until;
 use quorate_driver_api::{Engine, EngineDriver, Opening, Output};
-use quorate_replicator::{Durability, GroupId, Health, NodeId, Session};
+use quorate_replicator::{Capabilities, Durability, GroupId, Health, NodeId, Session};
 
 use self::primary::{Primary, Settings};
 use crate::cluster::Nodes;
@@ -51,6 +51,7 @@ struct SeedRecorder(Arc<Mutex<Vec<u64>>>);
 
 impl EngineDriver for SeedRecorder {
     const NAME: &'static str = Primary::NAME;
+    const CAPABILITIES: Capabilities = Primary::CAPABILITIES;
     type Config = Settings;
 
     fn open(

@@ -10,9 +10,9 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::{Engine, EngineDriver, Opening, Output};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Accepted, Cursor, Decision, Driver, Durability, Env, Frame, FrameId, GroupId, Handler,
-    HandlerError, MonotonicClock, NodeId, Position, ProposeError, Replicator, Resource, Scope,
-    SessionId, ShardKey, SubscribeError,
+    Accepted, Capabilities, Cursor, Decision, Driver, Durability, Env, Frame, FrameId, GroupId,
+    Handler, HandlerError, MonotonicClock, NodeId, Position, ProposeError, Replicator, Resource,
+    Scope, SessionId, ShardKey, SubscribeError,
 };
 use tokio::sync::Notify;
 
@@ -108,6 +108,7 @@ struct FirstStalls;
 
 impl EngineDriver for FirstStalls {
     const NAME: &'static str = Stallable::NAME;
+    const CAPABILITIES: Capabilities = Stallable::CAPABILITIES;
     type Config = LocalConfig;
 
     fn open(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_certificate::{Decided, FaultModel, ValidatorHistory};
 use quorate_conformance::replicator::Cluster;
 use quorate_replicator::{
-    Durability, Frame, GroupId, NodeId, ReadError, Replicator, ReplicatorExt as _, SessionId,
+    Consistency, Durability, Frame, GroupId, NodeId, ReadError, Replicator, SessionId,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -70,7 +70,7 @@ async fn every_decided_batch_is_proved_as_long_as_the_log_has_it() {
             drop(node);
             assert!(cluster.restart(0).await);
             let node = cluster.node(NodeId::new(1));
-            assert!(node.ready(&shard(), WITHIN).await);
+            node.read_barrier(&shard(), Consistency::Linearizable, WITHIN).await.unwrap();
             prove(&*node, &validators, last).await.unwrap();
         }
         Cluster::close(&cluster).await;

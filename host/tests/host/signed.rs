@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quorate_certificate::{FaultModel, Genesis};
 use quorate_replicator::limits::{RUN_FRAMES_MAX, SESSION_UNSETTLED_MAX};
 use quorate_replicator::{
-    Decision, Durability, Frame, NodeId, ProposeError, Rejection, Replicator, ReplicatorExt as _,
-    Session, SessionId, Signer,
+    Consistency, Decision, Durability, Frame, NodeId, ProposeError, Rejection, Replicator, Session,
+    SessionId, Signer,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -112,7 +112,7 @@ async fn a_call_of_many_frames_is_decided_in_its_order_and_once() {
         let node = NodeId::new(place + 1);
         cluster.stop(node).await;
         let node = cluster.start(node).await.unwrap();
-        assert!(node.ready(&shard(), WITHIN).await);
+        node.read_barrier(&shard(), Consistency::Linearizable, WITHIN).await.unwrap();
     }
     cluster.close().await;
 }

@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use quorate_replicator::{NodeId, Transport};
-use quorate_transport_quic::{Authority, QuicConfig, QuicTransport, Subject, Validity};
+use quorate_transport_network::{Authority, NetworkConfig, Subject, Validity};
+use quorate_transport_quic::QuicTransport;
 
 use crate::cluster::{CLUSTER, Connect};
 
@@ -15,7 +16,7 @@ pub(crate) fn over_quic(founders: u64) -> (Connect, String) {
     let authority = Authority::create("test", Validity::days(1)).unwrap();
     let bind = move |node, at: SocketAddr| {
         let issued = authority.issue(&Subject::node(CLUSTER, node), Validity::days(1)).unwrap();
-        let mut config = QuicConfig::listening(at);
+        let mut config = NetworkConfig::listening(at);
         // All nodes connect from one address, and reconnect after each restart.
         config.limits.accepts_per_second = 10_000;
         QuicTransport::bind(issued.identity().unwrap(), fastrand::u64(..), config).unwrap()

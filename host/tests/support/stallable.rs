@@ -7,7 +7,7 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::{
     Demand, Engine, EngineDriver, EngineStatus, Input, Now, Opening, Output, Placed, ReadAnswer,
 };
-use quorate_replicator::NodeId;
+use quorate_replicator::{Capabilities, NodeId, Tolerance};
 use quorate_storage::Body;
 
 /// The local driver with a switch.
@@ -19,6 +19,7 @@ struct StallableEngine(Box<dyn Engine>, Arc<AtomicBool>);
 
 impl EngineDriver for Stallable {
     const NAME: &'static str = "stallable";
+    const CAPABILITIES: Capabilities = Capabilities::new(Tolerance::SingleNode, &[]);
     type Config = LocalConfig;
 
     fn open(

@@ -193,21 +193,6 @@ async fn concurrent_copies_at_all_nodes_append_once() {
 }
 
 #[tokio::test]
-async fn keys_and_totals_are_refused_below_protocol_4() {
-    let served = Served::with(|config| config.node.protocol_max = 3).await;
-    let total = json!({ "namespaces": "acme/*", "total_bytes": 5000 });
-    for answer in
-        [send(&served, "k", "PUT", "kv/a", "1").await, served.post("/v1/access/limit", total).await]
-    {
-        let error = answer.error(422, "refused");
-        assert!(error["message"].as_str().unwrap().contains("protocol version 4"), "{error}");
-    }
-    assert_eq!(revision(&served).await, 0);
-    let limit = json!({ "namespaces": "acme/*", "stored_bytes": 5000 });
-    served.post("/v1/access/limit", limit).await.json();
-}
-
-#[tokio::test]
 async fn keys_count_against_the_total_of_their_tenant() {
     let served = Served::start().await;
     let total = json!({ "namespaces": "acme/*", "total_bytes": 1600 });

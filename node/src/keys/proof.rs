@@ -102,11 +102,14 @@ fn present_value(
 ) -> Result<Option<Bytes>, Failure> {
     let Machine::Shards(extend) = machine else { return Ok(None) };
     let states = Mutex::new(Vec::new());
-    let replayed = plug_ins::drivers().verify_with(config, &|_| {
-        let (machine, shards) = extend(builtin::offline_shards(config)).build();
-        states.lock().unwrap_or_else(PoisonError::into_inner).push(shards);
-        Box::new(machine)
-    });
+    let replayed = plug_ins::drivers().verify(
+        config,
+        Some(&|_| {
+            let (machine, shards) = extend(builtin::offline_shards(config)).build();
+            states.lock().unwrap_or_else(PoisonError::into_inner).push(shards);
+            Box::new(machine)
+        }),
+    );
     replayed.map_err(open::failure)?;
     let mut found = Vec::new();
     for shards in states.into_inner().unwrap_or_else(PoisonError::into_inner) {

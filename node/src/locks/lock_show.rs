@@ -5,7 +5,6 @@ use std::time::Duration;
 use quorate::kv::KvReadError;
 use quorate::lock::limits::PAGE_LOCKS_MAX;
 use quorate::lock::{Durations, LockFilter, LockInfo, LockPage, WaiterInfo};
-use quorate::shard::Refusal;
 use quorate::{LogTime, ShardKey};
 use quorate_json::{Lock, LockStatistics};
 use serde_json::{Value, json};
@@ -58,18 +57,8 @@ impl Now {
     }
 }
 
-/// Reads the present log time. An older node reports it only to a write, which needs more rights.
 async fn log_time(client: &LockClient<'_>, shard: &ShardKey) -> Result<LogTime, Failure> {
-    let read = async {
-        match client.target.kv().log_time(shard, client.read_options()).await {
-            Err(KvReadError::Refused(Refusal::UnknownKind { .. })) => Ok(None),
-            read => read.map(Some),
-        }
-    };
-    match client.read(read).await? {
-        Some(now) => Ok(now),
-        None => client.write(client.locks.log_time(shard)).await,
-    }
+    client.read(client.target.kv().log_time(shard, client.read_options())).await
 }
 
 /// Formats a duration, in whole seconds from ten on.
@@ -126,25 +115,13 @@ async fn lock_filter(
     Ok(filter)
 }
 
-/// Reads a page. A node of release a58d63e can only select by prefix, and reports no details.
 async fn page(
     client: &LockClient<'_>,
     shard: &ShardKey,
     filter: &LockFilter,
     after: Option<&str>,
 ) -> Result<LockPage, KvReadError> {
-    let (locks, options) = (&client.locks, client.read_options());
-    let is_prefix_only = *filter == LockFilter::default().prefix(&filter.prefix);
-    match locks.find(shard, filter, after, PAGE, options).await {
-        Err(KvReadError::Refused(Refusal::UnknownKind { .. })) if is_prefix_only => {
-            let listed = locks.list(shard, &filter.prefix, after, PAGE, options).await?;
-            let mut page = LockPage::default();
-            page.next = listed.get(PAGE_LOCKS_MAX - 1).map(|lock| lock.name.clone());
-            page.locks = listed.into_iter().map(LockInfo::from).collect();
-            Ok(page)
-        }
-        result => result,
-    }
+    client.locks.find(shard, filter, after, PAGE, client.read_options()).await
 }
 
 /// `since_ms` and `expires_ms` are the released names of the log times.

@@ -27,7 +27,7 @@ impl Opened {
             Machine::Shards(extend) => {
                 Self::Standard(Arc::new(builder.shards(extend(builtin::shards())).open().await?))
             }
-            Machine::Custom(create) => Self::Custom(Arc::new(builder.open_boxed(create()).await?)),
+            Machine::Custom(create) => Self::Custom(Arc::new(builder.open_with(create()).await?)),
         })
     }
 

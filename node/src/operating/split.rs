@@ -61,7 +61,7 @@ fn known(statuses: &Statuses) -> impl Iterator<Item = &Status> {
     statuses.iter().filter_map(|(_, status)| status.as_ref().ok())
 }
 
-/// Finds two nodes with different hashes at one index. Nodes of earlier releases have no timeline.
+/// Finds two nodes with different hashes at one index.
 fn different_histories(views: &Views<'_>) -> Option<String> {
     let (a, b, view) =
         pair(views, |a, b| a.applied > 0 && a.applied == b.applied && a.history != b.history)?;

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use quorate::certificate::hex;
-use quorate::{Client, Config, GroupStatus, Health, NodeId, Problem, Status, builtin};
+use quorate::{Client, Config, GroupStatus, Health, NodeId, Problem, Status};
 use serde_json::{Value, json};
 
 use crate::cli::{Output, StatusArgs};
@@ -262,11 +262,7 @@ fn lagging(view: &GroupStatus) -> String {
 
 /// Names what the driver does not offer, if anything.
 fn driver_lacks(status: &Status) -> Option<String> {
-    // A node of an earlier release does not report its driver's capabilities, so fall back to those
-    // of the built-in driver with that name.
-    let Some(stated) =
-        status.capabilities.or_else(|| builtin::drivers().capabilities(&status.driver))
-    else {
+    let Some(stated) = status.capabilities else {
         return Some("a statement of its capabilities, so outvoting and repair may be off".into());
     };
     let lacking = Vec::from_iter(stated.lacking().map(|it| it.to_string()));

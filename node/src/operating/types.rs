@@ -1,7 +1,7 @@
 //! `quorate type`: the replicated types of a node or cluster.
 
+use quorate::Kv;
 use quorate::state::{TypeStatus, Types, Untyped, wire};
-use quorate::{ErrorKind, Kv};
 use quorate_json::TypeInGroup;
 use serde_json::{Value, json};
 
@@ -69,13 +69,7 @@ async fn execute(
             value.check_type().await.map_err(|error| Failure::of(&error))?;
             let mut after = None;
             loop {
-                let page = match value.effects(after).await {
-                    Err(error) if after.is_some() && error.kind() == ErrorKind::Invalid => {
-                        tracing::warn!("an older node has answered, so more effects may wait");
-                        break;
-                    }
-                    page => page.map_err(|error| Failure::of(&error))?,
-                };
+                let page = value.effects(after).await.map_err(|error| Failure::of(&error))?;
                 for (id, effect) in &page {
                     print_effect(&id.text(namespace, name), effect, output)?;
                 }

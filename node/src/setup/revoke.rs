@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use quorate::access::{Policy, ROOT};
 use quorate::account::WRITE_LEASE;
 use quorate::tls::{CertificateInfo, Identity, Subject, client_revocation, sha256_hex};
-use quorate::{Client, ClientConfig, MemberChange, NodeId, ReplicatorExt as _};
+use quorate::{Client, ClientConfig, MemberChange, NodeId};
 use quorate_setup::files::SECRET_FILE;
 use serde_json::json;
 
@@ -110,8 +110,7 @@ fn find_directory(
 }
 
 /// Returns the id and the name of the revocation of all keys that `name` has got so far.
-async fn of_client(
-    client: &Client,
+fn of_client(
     name: &str,
     directory: &Path,
     own: &CertificateInfo,
@@ -120,19 +119,6 @@ async fn of_client(
     let subject = Subject::client(cluster::load(directory)?.id, name).map_err(Failure::usage)?;
     if own.subject.as_ref() == Some(&subject) {
         return Err(Failure::usage("this is the command's own client; use another one"));
-    }
-    // A single node raises its protocol version only with a write, which `supports_protocol` makes.
-    // Ignore its result, and check the status instead.
-    if let Some(first) = client.replicator().shard_of_each_active_group().first() {
-        let _ = client.kv().supports_protocol(first, 5, STATUS_TIMEOUT).await;
-    }
-    let statuses = client.statuses(STATUS_TIMEOUT).await;
-    let mut groups = statuses.iter().flat_map(|(_, status)| status).flat_map(|it| &it.groups);
-    if !groups.any(|group| group.protocol >= Some(5)) {
-        return Err(Failure::service(
-            "older nodes would ignore this, so it needs protocol version 5; start and upgrade all \
-             nodes, or revoke each certificate by its file",
-        ));
     }
     if !directory.join(name).exists() && card::certificate_of(directory, name)?.is_none() {
         eprint_line(&format!(
@@ -247,7 +233,7 @@ async fn revoke(
     }
     let mut entries: Vec<_> = keys.iter().map(|it| (it.key_id.clone(), name(it))).collect();
     if let Some(name) = &arguments.client {
-        entries.push(of_client(client, name, directory, &own, &policies[0]).await?);
+        entries.push(of_client(name, directory, &own, &policies[0])?);
     } else if arguments.again {
         entries.extend(recorded(directory, &own)?);
     }

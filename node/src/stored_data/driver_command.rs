@@ -107,14 +107,7 @@ pub(crate) fn switch_to(
             config.node.data_dir.display()
         ));
     }
-    let report = match machine {
-        Machine::Shards(extend) => {
-            plug_ins::drivers().switch_extended(config, to, options, &**extend)
-        }
-        Machine::Custom(_) => {
-            plug_ins::drivers().switch_with(config, to, options, &machine.offline(config))
-        }
-    };
+    let report = plug_ins::drivers().switch(config, to, options, Some(&machine.offline(config)));
     let report = report.map_err(failure)?;
     print_done(output, || as_json(&report), || as_text(config, machine, &report, options));
     Ok(Exit::Done)

@@ -22,7 +22,7 @@ pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<
     }
     let config = stored::complete(config)?;
     let reports = plug_ins::drivers()
-        .verify_with(&config, &machine.offline(&config))
+        .verify(&config, Some(&machine.offline(&config)))
         .map_err(open::failure)?;
     let has_inventory = reports.iter().all(|it| it.has_inventory);
     print_as(

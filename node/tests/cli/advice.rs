@@ -143,15 +143,16 @@ fn new_data_directory_is_logged_once() {
 }
 
 #[test]
-fn protocol_max_holds_the_version_back_but_never_lowers_it() {
+fn protocol_max_outside_of_the_proposed_versions_is_refused_before_any_write() {
     let place = TestDir::new();
-    place.write("held.toml", "node.protocol_max = 1");
-    for (option, version) in [("--config held.toml ", 1), ("", 6), ("--config held.toml ", 6)] {
-        run(&place, &format!("quorate {option}kv put o/n k v"), 0);
-        assert_mentions(&run(&place, "quorate status", 0).out, &format!("protocol     {version}"));
+    for version in [1, 5, 99] {
+        place.write("held.toml", &format!("node.protocol_max = {version}"));
+        let refused = run(&place, "quorate --config held.toml kv put o/n k v", 2);
+        assert_mentions(&refused.err, "unset it on all nodes");
     }
-    place.write("unknown.toml", "node.protocol_max = 7");
-    assert_mentions(&run(&place, "quorate --config unknown.toml status", 2).err, "from 1 to 6");
+    place.write("held.toml", "node.protocol_max = 6");
+    run(&place, "quorate --config held.toml kv put o/n k v", 0);
+    assert_mentions(&run(&place, "quorate status", 0).out, "protocol     6");
 }
 
 #[test]

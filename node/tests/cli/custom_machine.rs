@@ -277,10 +277,10 @@ async fn changed_program_restores_only_a_backup_from_after_the_checkpoint() {
             consent.accept_other_outcomes = Some(id.into());
             assert_eq!(repository.restore(&config, &consent).await.is_ok(), id == named);
         }
-        builtin::verify_with(&config, &|_| Box::new(counter(10))).unwrap();
+        builtin::drivers().verify(&config, Some(&|_| Box::new(counter(10)))).unwrap();
     }
     let same = restore("same", 1).await.unwrap();
-    builtin::verify_with(&same, &|_| Box::new(counter(1))).unwrap();
+    builtin::drivers().verify(&same, Some(&|_| Box::new(counter(1)))).unwrap();
 
     node.checkpoint(PATIENCE).await.unwrap();
     let schedule = Schedule::start(Arc::clone(&node), &backups).unwrap().unwrap();

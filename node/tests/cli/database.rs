@@ -183,10 +183,14 @@ async fn fault_of(node: &Node<()>) -> String {
 fn recover(data: &Path) {
     let mut options = quorate::builtin::SwitchOptions::default();
     (options.from_this_replica, options.allow_same_driver) = (true, true);
-    quorate::builtin::switch_with(&config_in(data), "local", &options, &|_| {
-        Box::new(machine(&Failing::default()))
-    })
-    .unwrap();
+    quorate::builtin::drivers()
+        .switch(
+            &config_in(data),
+            "local",
+            &options,
+            Some(&|_| Box::new(machine(&Failing::default()))),
+        )
+        .unwrap();
 }
 
 fn database_file(data: &Path) -> PathBuf {

@@ -168,7 +168,10 @@ fn keys_of(table: &str) -> Vec<String> {
         toml::from_str::<ClientConfig>("unknown = 1").unwrap_err().to_string()
     } else {
         let config = Config::from_toml(&format!("[{table}]\nunknown = 1"));
-        config.and_then(|config| builtin::check(&config)).unwrap_err().to_string()
+        config
+            .and_then(|config| quorate::NodeBuilder::new(config.clone()).check())
+            .unwrap_err()
+            .to_string()
     };
     let (_, expected) = error.split_once("expected").unwrap_or_else(|| panic!("{error}"));
     code_spans(expected).map(|key| format!("{table}.{key}")).collect()
@@ -178,7 +181,8 @@ fn keys_of(table: &str) -> Vec<String> {
 fn config_page_lists_the_keys_of_the_code() {
     let config = Config::default();
     let mut tables: Names = json!(config).as_object().unwrap().keys().cloned().collect();
-    tables.extend(builtin::registry(&config).names().map(|name| format!("driver.{name}")));
+    tables
+        .extend(builtin::drivers().registry(&config).names().map(|name| format!("driver.{name}")));
     tables.extend(["transport.quic", "transport.quic.limits", "client"].map(String::from));
     let keys = tables.iter().flat_map(|table| keys_of(table));
     let actual = keys.filter(|key| !tables.contains(key)).collect();

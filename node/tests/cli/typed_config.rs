@@ -70,7 +70,7 @@ async fn typed_table_hides_that_of_the_file_and_is_checked() {
     assert_eq!(lines.len(), 1);
     assert_eq!((&*lines[0].value, &lines[0].origin), ("65", &quorate::Origin::Code));
     assert_eq!(config.origin(&lines[0].key), quorate::Origin::Code);
-    let checked = quorate::builtin::check(&config).unwrap_err().to_string();
+    let checked = quorate::NodeBuilder::new(config.clone()).check().unwrap_err().to_string();
     assert!(checked.contains("batches_in_flight = 65"), "{checked}");
     let opened = Node::open(config.clone()).await.unwrap_err().to_string();
     assert!(opened.contains("batches_in_flight = 65"), "{opened}");

@@ -1,7 +1,7 @@
 //! A rolling restart from an older program to this one, under load, loses no acknowledged write.
 //!
-//! `QUORATE_TEST_OLD_BINARY` is the absolute path of an older program, of any protocol version.
-//! Without it, this program plays that part with `node.protocol_max = 1`.
+//! `QUORATE_TEST_OLD_BINARY` is the absolute path of the last release. Without it, this program
+//! plays that part.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -35,13 +35,11 @@ fn old_binary() -> Option<PathBuf> {
 
 /// The newest protocol version of the old program, which is the default of its setting.
 static OLD_PROTOCOL: LazyLock<u8> = LazyLock::new(|| {
-    let Some(binary) = old_binary() else { return 1 };
     let place = TestDir::new();
-    let mut explain = place.bare_of(binary);
+    let mut explain = Program::Old.command(&place);
     explain.args(["config", "explain"]);
     let settings = succeed(explain);
-    // Release a58d63e has no such setting.
-    let Some((_, rest)) = settings.split_once("protocol_max") else { return 1 };
+    let (_, rest) = settings.split_once("protocol_max").expect("the setting exists");
     rest.split_whitespace().find_map(|word| word.parse().ok()).expect("the setting has a value")
 });
 
@@ -49,8 +47,8 @@ impl Program {
     fn command(self, place: &TestDir) -> Command {
         let (mut command, is_held_back) = match (self, old_binary()) {
             (Self::Old, Some(binary)) => (place.bare_of(binary), false),
-            (Self::Old | Self::HeldBack, _) => (place.bare(), true),
-            (Self::New, _) => (place.bare(), false),
+            (Self::HeldBack, _) => (place.bare(), true),
+            (Self::Old | Self::New, _) => (place.bare(), false),
         };
         if is_held_back {
             command.env("QUORATE_NODE_PROTOCOL_MAX", OLD_PROTOCOL.to_string());
@@ -151,8 +149,7 @@ impl Upgrade {
     }
 
     fn await_protocol(&self, version: u8) {
-        // A node of a58d63e reports none.
-        let has_it = |status: &Status| status.groups[0].protocol.unwrap_or(1) == version;
+        let has_it = |status: &Status| status.groups[0].protocol == Some(version);
         self.observer.wait_for("at that protocol version", |all| {
             (all.len() == self.nodes.len() && all.iter().all(has_it)).then_some(())
         });
@@ -194,7 +191,7 @@ fn roll(driver: &str, count: u64) {
     let newest = NodeConfig::default().protocol_max;
     upgrade.await_protocol(newest);
     let is_readable = upgrade.restart(1, Program::HeldBack);
-    let knows_format = old_binary().is_none() || *OLD_PROTOCOL == newest;
+    let knows_format = *OLD_PROTOCOL == newest;
     assert_eq!(is_readable, knows_format, "the old program refuses a newer format");
     upgrade.await_protocol(newest);
     if old_binary().is_some() {

@@ -13,10 +13,11 @@ use crate::effort::Estimates;
 use crate::grace::{self, GRACE_KEY};
 use crate::head::{HEAD_KEY, Head, SWEEP_KEY};
 use crate::import::{self, IMPORT_KEY};
+use crate::legacy;
 use crate::limits::RENEWALS_MAX;
 use crate::meter::Meter;
 use crate::protocol::import::{IMPORT, IMPORTED};
-use crate::protocol::{self, Follow, KeyRange, PROTOCOL_5, Range, Summary};
+use crate::protocol::{self, Follow, KeyRange, Range, Summary};
 use crate::rows::{ATTACHED, KEYS, LEASES, META, TABLES, VERSIONS, Version};
 use crate::{events, leases, parts, read, sweep, txn};
 
@@ -79,7 +80,7 @@ impl Extension for Etcd {
             import::check_open(context.view())?;
         }
         match kind {
-            IMPORT if context.protocol() >= PROTOCOL_5 => {
+            IMPORT if !legacy::lacks_imports(context.protocol()) => {
                 let (run, step) = decode_body(body)?;
                 let is_complete = import::apply(context, run, step)?;
                 write_body(answer, &(revision(context), is_complete));

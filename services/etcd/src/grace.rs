@@ -8,7 +8,7 @@ use bytes::Buf as _;
 use quorate_shard::{Refusal, ShardContext, ShardView};
 
 use crate::head::{Head, NO_TARGET};
-use crate::protocol::PROTOCOL_5;
+use crate::legacy;
 use crate::rows::META;
 
 pub(crate) const GRACE_KEY: &[u8] = b"grace";
@@ -28,7 +28,7 @@ pub(crate) fn limit_history(
     let target = allowed - allowed / 8;
     if head.history_bytes <= allowed {
         return Ok(());
-    } else if is_urgent || context.protocol() < PROTOCOL_5 {
+    } else if is_urgent || legacy::sweeps_without_grace(context.protocol()) {
         context.remove(META, GRACE_KEY);
         head.history_target = target;
     } else if head.history_target == NO_TARGET && context.get(META, GRACE_KEY).is_none() {

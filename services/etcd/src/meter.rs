@@ -2,8 +2,9 @@
 
 use quorate_shard::{Refusal, ShardContext};
 
+use crate::legacy;
 use crate::limits::{REPLY_BYTES_MAX, ROWS_MAX};
-use crate::protocol::{Failure, KeyValue, PROTOCOL_5};
+use crate::protocol::{Failure, KeyValue};
 
 /// An operation may examine this many rows, whatever the others in its batch have done.
 const ROWS_FREE: usize = 512;
@@ -42,8 +43,8 @@ impl Meter {
         work: impl FnOnce(&mut ShardContext<'_>, &mut Self) -> T,
     ) -> T {
         let rows_max = if context.removals_left() == 0 { ROWS_FREE } else { ROWS_MAX };
-        let mut meter =
-            Self { rows_max, charges_reply: context.protocol() >= PROTOCOL_5, ..Self::whole() };
+        let charges_reply = !legacy::has_free_replies(context.protocol());
+        let mut meter = Self { rows_max, charges_reply, ..Self::whole() };
         let result = work(context, &mut meter);
         context.count_removals(meter.charge().saturating_sub(ROWS_FREE));
         result

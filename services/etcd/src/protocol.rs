@@ -18,14 +18,6 @@ pub use failure::Failure;
 pub use range::{KeyRange, KeyValue, Page, Range, SortBy};
 pub use txn::{Compare, Done, Put, Step, Target, Txn};
 
-/// The [protocol version](quorate_shard::Kv::supports_protocol) that a group must have reached
-/// before the first operation. Older members would stop at it.
-pub const FROM_PROTOCOL: u8 = 4;
-
-/// The protocol version that adds imports, longer transactions, and the grace of the sweep.
-#[doc(hidden)]
-pub const PROTOCOL_5: u8 = 5;
-
 /// Executes a [`Txn`], and returns `Option<Vec<Done>>`. `None` means that there was no room for
 /// its puts, and no key has changed.
 pub const TXN: u16 = 240;

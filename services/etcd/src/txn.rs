@@ -6,13 +6,11 @@ use quorate_shard::{Refusal, ShardContext, ShardView, envelope};
 use crate::head::{HEAD_COST, Head};
 use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX};
 use crate::meter::Meter;
-use crate::protocol::{
-    Compare, Done, Failure, KeyRange, PROTOCOL_5, Put, Range, Step, Target, Txn,
-};
+use crate::protocol::{Compare, Done, Failure, KeyRange, Put, Range, Step, Target, Txn};
 use crate::read::{newest, newest_of, pair, scan};
 use crate::rows::{Stored, Version};
 use crate::writer::{Writer, put_cost};
-use crate::{grace, leases, protocol_4};
+use crate::{grace, leases, legacy};
 
 /// Each transaction nests a tuple, a list and a variant; the innermost steps nest a little further.
 pub(crate) const ENCODED_DEPTH_MAX: usize = 3 * DEPTH_MAX + 4;
@@ -38,8 +36,8 @@ pub(crate) fn apply(
     body: &[u8],
     context: &mut ShardContext<'_>,
 ) -> Result<(i64, Option<Vec<Done>>), Refusal> {
-    if context.protocol() < PROTOCOL_5 {
-        envelope::decode_nested::<protocol_4::Txn<'_>>(body, ENCODED_DEPTH_MAX)?;
+    if legacy::has_short_transactions(context.protocol()) {
+        envelope::decode_nested::<legacy::Txn<'_>>(body, ENCODED_DEPTH_MAX)?;
     }
     let txn: Txn<'_> = envelope::decode_nested(body, ENCODED_DEPTH_MAX)?;
     Meter::run(context, |context, meter| {

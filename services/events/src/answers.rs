@@ -34,11 +34,6 @@ impl Event {
         calendar_time(self.time_ms?)
     }
 
-    /// Removes the fields that a client of release a58d63e cannot decode.
-    pub(crate) fn downgrade(&mut self) {
-        (self.time_ms, self.event_type) = (None, None);
-    }
-
     /// Returns the event's position in its namespace's feed.
     pub fn place(&self) -> Place {
         Place { revision: self.revision, number: self.number }
@@ -97,14 +92,6 @@ impl Head {
     /// at that revision belonged to a deleted stream of the same name.
     pub(crate) fn is_recreated(&self, revision: u64) -> bool {
         self.lifecycle.created > revision
-    }
-
-    /// Removes the fields that a client of release a58d63e cannot decode.
-    pub(crate) fn downgrade(&mut self) {
-        self.lifecycle = Lifecycle::default();
-        if let Some(status) = &mut self.status {
-            status.time_ms = None;
-        }
     }
 }
 

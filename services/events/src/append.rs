@@ -58,7 +58,6 @@ impl Append {
     /// Sets the calendar time of the events and the status. A time before 1970 is raised to 1970.
     ///
     /// The time is part of the operation, so all nodes store the same. It does not order events.
-    /// Nodes of release a58d63e do not know appends with a time.
     #[must_use]
     pub fn at(mut self, time: SystemTime) -> Self {
         self.time_ms = Some(unix_ms(time));
@@ -204,7 +203,7 @@ fn apply<'a>(
 
 /// Returns the events after `expected`, as many as fit in a reply that a session retains.
 fn missed(context: &ShardContext<'_>, stream: &str, expected: u64, is_timed: bool) -> Vec<Event> {
-    /// Maximum encoded size of an event of release a58d63e, excluding its data.
+    /// Maximum encoded size of an event without its time, type and data.
     const EVENT_BYTES: usize = 24;
     /// Maximum encoded size of a time and of the length of a type.
     const TIMED_BYTES: usize = 12;
@@ -213,8 +212,9 @@ fn missed(context: &ShardContext<'_>, stream: &str, expected: u64, is_timed: boo
     let mut budget = MISSED_BYTES_MAX;
     let rows = context.range(keys::EVENTS, Bound::Excluded(&from), Bound::Included(&to));
     let events = rows.map(keys::event).map(|mut event| {
+        // The reply is hashed, and that to an append without a time has never had these fields.
         if !is_timed {
-            event.downgrade();
+            (event.time_ms, event.event_type) = (None, None);
         }
         event
     });

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_replicator::{Attempt, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
-use quorate_shard::{Kv, Refusal, envelope};
+use quorate_shard::{Kv, envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::Bytes as ByteString;
@@ -379,7 +379,7 @@ impl EventStore {
         Ok(self.kv.call(shard, kind, body, self.within).await?.answer)
     }
 
-    /// Sends a query of release a58d63e, and requests the newer fields if the node has them.
+    /// Sends a query that travels inside of [`protocol::FULL`].
     async fn ask<T: DeserializeOwned>(
         &self,
         shard: &ShardKey,
@@ -389,12 +389,7 @@ impl EventStore {
     ) -> Result<T, KvReadError> {
         let mut encoded = Vec::new();
         envelope::write_body(&mut encoded, body);
-        let full = (kind, ByteString::new(&encoded));
-        match self.kv.ask(shard, protocol::FULL, &full, options).await {
-            Err(KvReadError::Refused(Refusal::UnknownKind { .. })) => {}
-            answer => return answer,
-        }
-        self.kv.ask(shard, kind, body, options).await
+        self.kv.ask(shard, protocol::FULL, &(kind, ByteString::new(&encoded)), options).await
     }
 
     /// Returns the options of a linearizable read.

@@ -6,9 +6,7 @@ use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table,
 use serde_bytes::Bytes as ByteString;
 
 use crate::groups::{self, GroupRow};
-use crate::{
-    Event, Page, Stream, append, archive_queue, delete, feed, keys, protocol, queries, snapshots,
-};
+use crate::{append, archive_queue, delete, feed, keys, protocol, queries, snapshots};
 
 /// The event store extension. Add it to every node's state machine, and access it through an
 /// [`EventStore`](crate::EventStore).
@@ -78,12 +76,12 @@ impl Extension for Events {
         match kind {
             protocol::FULL => {
                 let (kind, body): (u16, &ByteString) = envelope::decode_body(body)?;
-                read(kind, body, view, true, answer)?;
+                read(kind, body, view, answer)?;
             }
             protocol::FOLLOW => envelope::write_body(answer, &feed::follow(body, view)?),
             protocol::ARCHIVE_QUEUE => envelope::write_body(answer, &archive_queue::describe(view)),
             protocol::GROUPS => envelope::write_body(answer, &groups::list(view)),
-            kind => read(kind, body, view, false, answer)?,
+            kind => read(kind, body, view, answer)?,
         }
         Ok(())
     }
@@ -119,40 +117,15 @@ impl Extension for Events {
     }
 }
 
-/// Answers a query of release a58d63e. Unless `is_full`, the reply has only that release's fields.
-fn read(
-    kind: u16,
-    body: &[u8],
-    view: ShardView<'_>,
-    is_full: bool,
-    answer: &mut Vec<u8>,
-) -> Result<(), Refusal> {
-    let mut list = |mut page: Page<Stream>| {
-        if !is_full {
-            page.items.iter_mut().for_each(|stream| stream.head.downgrade());
-        }
-        envelope::write_body(answer, &page);
-    };
+/// Answers a query that may travel inside of [`protocol::FULL`].
+fn read(kind: u16, body: &[u8], view: ShardView<'_>, answer: &mut Vec<u8>) -> Result<(), Refusal> {
     match kind {
-        protocol::BY_PREFIX => list(queries::by_prefix(body, view)?),
-        protocol::BY_STATUS => list(queries::by_status(body, view)?),
-        protocol::BY_LABEL => list(queries::by_label(body, view)?),
+        protocol::BY_PREFIX => envelope::write_body(answer, &queries::by_prefix(body, view)?),
+        protocol::BY_STATUS => envelope::write_body(answer, &queries::by_status(body, view)?),
+        protocol::BY_LABEL => envelope::write_body(answer, &queries::by_label(body, view)?),
         protocol::LABEL_VALUES => envelope::write_body(answer, &queries::label_values(body, view)?),
-        protocol::LOAD => {
-            let mut history = queries::load(body, view)?;
-            if !is_full {
-                history.head.downgrade();
-                history.events.iter_mut().for_each(Event::downgrade);
-            }
-            envelope::write_body(answer, &history);
-        }
-        protocol::FEED => {
-            let mut feed = feed::all(body, view)?;
-            if !is_full {
-                feed.events.iter_mut().for_each(|(_, event)| event.downgrade());
-            }
-            envelope::write_body(answer, &feed);
-        }
+        protocol::LOAD => envelope::write_body(answer, &queries::load(body, view)?),
+        protocol::FEED => envelope::write_body(answer, &feed::all(body, view)?),
         kind => return Err(Refusal::UnknownKind { kind }),
     }
     Ok(())

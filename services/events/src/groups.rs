@@ -11,6 +11,7 @@ use quorate_shard::{Refusal, RowView, ShardContext, ShardView, envelope};
 use serde::{Deserialize, Serialize};
 
 use crate::keys::{self, GROUPS, check_name};
+use crate::legacy;
 use crate::limits::{GROUPS_MAX, PARTITIONS};
 use crate::protocol::{self, Assignment, GroupSync, SyncStep};
 use crate::{Filter, Place};
@@ -69,7 +70,7 @@ impl GroupRow {
         envelope::write_body(&mut row, self);
         let deadline = self.members.values().min().copied();
         // Trims wait for the group, so it must advance in a full namespace. Its row is bounded.
-        match context.protocol() >= 6 && context.get(GROUPS, key).is_some() {
+        match !legacy::limits_group_rows(context.protocol()) && context.get(GROUPS, key).is_some() {
             true => context.put_beyond_limits(GROUPS, key, deadline, &[&row]),
             false => context.put(GROUPS, key, deadline, &[&row]),
         }
@@ -121,7 +122,9 @@ impl GroupRow {
 
 pub(crate) fn sync(body: &[u8], context: &mut ShardContext<'_>) -> Result<Assignment, Refusal> {
     let (request, number) = match envelope::decode_body::<(GroupSync, u64)>(body) {
-        Ok((request, number)) if context.protocol() >= 6 => (request, Some(number)),
+        Ok((request, number)) if !legacy::lacks_numbered_syncs(context.protocol()) => {
+            (request, Some(number))
+        }
         _ => (envelope::decode_body(body)?, None),
     };
     keys::check_lease(request.lease_ms)?;
@@ -164,7 +167,8 @@ pub(crate) fn record_loss(
     context: &mut ShardContext<'_>,
 ) -> Result<Option<u64>, Refusal> {
     let request = envelope::decode_body::<(&str, u64, u32, u64)>(body).ok();
-    let Some((name, created, partitions, revision)) = request.filter(|_| context.protocol() >= 4)
+    let Some((name, created, partitions, revision)) =
+        request.filter(|_| !legacy::lacks_loss_records(context.protocol()))
     else {
         return Ok(None);
     };

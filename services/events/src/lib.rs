@@ -89,6 +89,7 @@ mod feed;
 mod groups;
 mod heads;
 mod keys;
+mod legacy;
 mod queries;
 mod removals;
 mod snapshots;
@@ -96,7 +97,6 @@ mod snapshots;
 // Types that both sides use.
 mod answers;
 mod bounded;
-mod deprecated;
 mod filter;
 
 // The client.
@@ -127,7 +127,6 @@ pub use client::{EventStore, Streams};
 pub use codec::Json;
 pub use codec::{Codec, CodecError, MessagePack};
 pub use consumer::{Consumer, GroupOptions};
-pub use deprecated::*;
 pub use executor::{ExecuteError, Executed, Executor, ExecutorOptions};
 pub use extension::Events;
 pub use filter::Filter;

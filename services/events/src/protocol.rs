@@ -34,13 +34,12 @@
 //! | [`BY_LABEL`] | label, value, (after, limit) | a page of streams |
 //! | [`LABEL_VALUES`] | label, (after, limit) | a [`Page`](crate::Page) of values |
 //! | [`FEED`] | after [`Place`], limit | [`Feed`](crate::Feed) |
-//! | [`FULL`] | one of the kinds above, its encoded body | its reply, with times and types |
+//! | [`FULL`] | one of the kinds above, its encoded body | its reply |
 //! | [`FOLLOW`] | [`Follow`] | [`Feed`](crate::Feed), the namespace's revision |
 //! | [`ARCHIVE_QUEUE`] | nothing | [`ArchiveQueue`](crate::ArchiveQueue) |
 //! | [`GROUPS`] | nothing | a list of [`Group`](crate::Group)s |
 //!
-//! `FOLLOW` and `ARCHIVE_QUEUE` can [wait](quorate_shard::Kv::ask_waiting). Release a58d63e has the
-//! kinds 220 to 222 and 230 to 235; their replies have only the fields of that release.
+//! `FOLLOW` and `ARCHIVE_QUEUE` can [wait](quorate_shard::Kv::ask_waiting).
 
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +94,7 @@ pub const LABEL_VALUES: u16 = 234;
 /// Reads the events of all streams in commit order.
 pub const FEED: u16 = 235;
 
-/// Runs another query, and keeps the fields that release a58d63e lacks in its reply.
+/// Runs another query. Without it, a node of 0.1.5 omits times and types from the reply.
 pub const FULL: u16 = 236;
 
 /// Reads selected events in commit order.

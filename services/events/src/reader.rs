@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_replicator::{Consistency, ErrorKind, InFlight, ReadError, ShardKey, into_error};
-use quorate_shard::Refusal;
 use quorate_shard::kv::{KvError, KvReadError, Sleep, WaitingQuery};
 use tokio::time::Instant;
 
@@ -196,16 +195,6 @@ impl EventStore {
     ) -> Result<(Feed, u64), KvReadError> {
         let options = self.reads().consistency(level).at_least(request.after.revision);
         let query = WaitingQuery::new(protocol::FOLLOW, request, wait, SLEEP);
-        match self.kv().ask_waiting(shard, &query, options).await {
-            // A node of release a58d63e has no filters.
-            Err(KvReadError::Refused(Refusal::UnknownKind { .. }))
-                if request.filter.label.is_none() => {}
-            answer => return answer,
-        }
-        let body = (request.after, request.max);
-        let mut feed: Feed = self.kv().ask(shard, protocol::FEED, &body, options).await?;
-        let has_type = request.filter.has_type(None);
-        feed.events.retain(|(stream, _)| has_type && request.has_stream(stream));
-        Ok((feed, 0))
+        self.kv().ask_waiting(shard, &query, options).await
     }
 }

@@ -4,6 +4,7 @@ use std::ops::Bound;
 
 use quorate_shard::{Refusal, ShardContext, ShardView, Update};
 
+use crate::legacy;
 use crate::limits::{PARTITIONS, REMOVALS_KEPT, TRIM_EVENTS_MAX};
 use crate::protocol::{Follow, partition};
 use crate::{Place, keys};
@@ -60,7 +61,11 @@ pub(crate) fn record(
         let partition = [partition(keys::text(of))];
         context.remove(keys::REMOVALS, &oldest);
         // The other members of a consumer group may be far behind, without missing anything.
-        let key = if context.protocol() >= 6 { &partition } else { keys::LATEST };
+        let key = if legacy::forgets_removals_everywhere(context.protocol()) {
+            keys::LATEST
+        } else {
+            &partition
+        };
         raise_trimmed(context, key, forgotten)?;
     }
     let [at, revision, number] =

@@ -4,10 +4,8 @@ use quorate_shard::{Refusal, ShardContext, envelope};
 use serde_bytes::Bytes as ByteString;
 
 use crate::answers::Trimmed;
+use crate::legacy;
 use crate::{Place, Saved, groups, heads, keys, removals};
-
-/// From this protocol version on, a trim records its stream.
-const NAMED_TRIMS_PROTOCOL: u8 = 3;
 
 pub(crate) fn save(body: &[u8], context: &mut ShardContext<'_>) -> Result<Saved, Refusal> {
     let (stream, upto, data) = envelope::decode_body(body)?;
@@ -50,7 +48,7 @@ pub(crate) fn trim(body: &[u8], context: &mut ShardContext<'_>) -> Result<Trimme
     let (removed, more) = removals::remove_events(context, stream, is_covered);
     if let Some(&latest) = removed.last() {
         // A full state may have room only for the record without a name.
-        let is_recorded = context.protocol() >= NAMED_TRIMS_PROTOCOL
+        let is_recorded = !legacy::lacks_named_trims(context.protocol())
             && removals::record(context, stream, latest).is_ok();
         if !is_recorded {
             removals::record_unnamed(context, latest)?;

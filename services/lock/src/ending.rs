@@ -1,15 +1,13 @@
 //! Ends a claim or a lease, so that a late request cannot end it for a client that resumed it.
 
-use quorate_replicator::{ErrorKind, LogTime, ShardKey};
-use quorate_shard::kv::ReadOptions;
-use quorate_shard::{GROUP_QUERY, Kv};
+use quorate_replicator::ShardKey;
+use quorate_shard::Kv;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::LockError;
-use crate::protocol::{self, END_FROM_PROTOCOL, Progress, Target};
+use crate::protocol::{self, Progress, Target};
 use crate::request::Request;
-use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY};
 
 pub(crate) struct Ending<'a> {
     kv: &'a Kv,
@@ -19,7 +17,6 @@ pub(crate) struct Ending<'a> {
 }
 
 enum Attempt<'a> {
-    AskProtocol,
     Direct(Request<'a, DirectBody<'a>>),
     WithIntent(Request<'a, (Target<'a>, Option<u64>)>),
 }
@@ -35,7 +32,8 @@ enum DirectBody<'a> {
 
 impl<'a> Ending<'a> {
     pub(crate) fn new(kv: &'a Kv, shard: &'a ShardKey, target: Target<'a>) -> Self {
-        Self { kv, shard, target, step: Attempt::AskProtocol }
+        let step = Attempt::WithIntent(Request::new(kv, shard, protocol::END, (target, None)));
+        Self { kv, shard, target, step }
     }
 
     /// Ends the target with one unconditional write, which is safe if no client resumes it.
@@ -48,8 +46,8 @@ impl<'a> Ending<'a> {
         self.step = Attempt::Direct(Request::new(self.kv, self.shard, kind, body));
     }
 
-    fn confirm(&mut self, intent: Option<u64>) {
-        let body = (self.target, intent);
+    fn confirm(&mut self, intent: u64) {
+        let body = (self.target, Some(intent));
         self.step = Attempt::WithIntent(Request::new(self.kv, self.shard, protocol::END, body));
     }
 
@@ -66,15 +64,11 @@ impl<'a> Ending<'a> {
         let mut had_intent = false;
         while !is_superseded() {
             match &mut self.step {
-                Attempt::AskProtocol => match self.supports_intents(deadline).await? {
-                    true => self.confirm(None),
-                    false => self.skip_intent(),
-                },
                 Attempt::Direct(request) => return request.run(deadline).await,
                 Attempt::WithIntent(request) => match request.run(deadline).await? {
                     Progress::Ended(existed) => return Ok(existed),
                     Progress::Intent(id) => {
-                        self.confirm(Some(id));
+                        self.confirm(id);
                         if had_intent && Instant::now() >= deadline {
                             return Err(LockError::Unanswered(None));
                         }
@@ -84,23 +78,5 @@ impl<'a> Ending<'a> {
             }
         }
         Ok(false)
-    }
-
-    /// [`Kv::supports_protocol`] would write to an older group, and report support on an error.
-    async fn supports_intents(&self, deadline: Instant) -> Result<bool, LockError> {
-        let options = ReadOptions::local().within(REQUEST_TIMEOUT);
-        loop {
-            match self.kv.ask::<(LogTime, u8)>(self.shard, GROUP_QUERY, &(), options).await {
-                Ok((_, version)) => return Ok(version >= END_FROM_PROTOCOL),
-                // The node is too old for the query, or the write reports the same error.
-                Err(error)
-                    if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fault) =>
-                {
-                    return Ok(false);
-                }
-                Err(_) if Instant::now() >= deadline => return Err(LockError::Unanswered(None)),
-                Err(_) => sleep(RETRY_DELAY).await,
-            }
-        }
     }
 }

@@ -10,10 +10,11 @@ use std::ops::RangeInclusive;
 
 use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table, envelope};
 
+use crate::legacy;
 use crate::limits::MS_MAX;
 use crate::protocol;
 use crate::row::{self, CLAIMS, COUNTERS, INTENTS, LEASES, LOCKS, Leased, QUEUE};
-use crate::row::{DETAILS_FROM_PROTOCOL, Details, Waiting};
+use crate::row::{Details, Waiting};
 
 /// Adds locks to every namespace. Register it on all nodes with
 /// [`ShardsBuilder::extension`](quorate_shard::ShardsBuilder::extension).
@@ -71,7 +72,7 @@ impl Extension for LockExtension {
                 row::check_ttl(ttl_ms)?;
                 // This text is hashed into the history and must not change.
                 Refusal::at_most("time to wait in milliseconds", wait_ms, MS_MAX)?;
-                let details = (context.protocol() >= DETAILS_FROM_PROTOCOL)
+                let details = (!legacy::lacks_details(context.protocol()))
                     .then(|| Details::new(context.log_time(), None));
                 let waiting = Waiting { ttl_ms, holder, metadata, details };
                 let acquired = locks::acquire(context, name, priority, waiting, wait_ms)?;

@@ -89,6 +89,7 @@ mod filter;
 mod guard;
 mod keeper;
 mod lease;
+mod legacy;
 mod options;
 mod request;
 mod retry;

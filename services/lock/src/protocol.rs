@@ -102,9 +102,6 @@ pub const LEASES: u16 = 217;
 /// was sent before a client resumed the target therefore cannot end it afterwards.
 pub(crate) const END: u16 = 218;
 
-/// The protocol version that all members must support before a client sends [`END`].
-pub(crate) const END_FROM_PROTOCOL: u8 = 5;
-
 /// The grant, claim or lease to end. The names of the variants are sent, and must not change.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Target<'a> {

@@ -29,9 +29,6 @@ pub(crate) const CLAIMS: u8 = 28;
 /// client has not confirmed it in time.
 pub(crate) const INTENTS: u8 = 29;
 
-/// The first protocol version at which the operations of release a58d63e record [`Details`].
-pub(crate) const DETAILS_FROM_PROTOCOL: u8 = 3;
-
 /// The fields of a holder or waiter that release a58d63e cannot read. Without them, a row has the
 /// layout of that release, and counts in no statistics.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

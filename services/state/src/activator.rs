@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::legacy;
 use crate::types::Types;
 
 /// The longest pause is well below the timeout of a command, which may wait for the activation.
@@ -37,22 +38,6 @@ impl Activator {
     pub fn start(kv: Kv, report: impl Fn(Option<String>) + Send + 'static) -> Self {
         let (paused, has_paused) = watch::channel(false);
         Self { task: tokio::spawn(run(Types::new(kv), paused, report)), has_paused }
-    }
-
-    /// Like [`start`](Self::start), for a database at version 1, which needs no activation. The
-    /// task writes nothing until the cluster uses protocol version 5, which shows that all members
-    /// have guards.
-    pub fn start_later(kv: Kv, report: impl Fn(Option<String>) + Send + 'static) -> Self {
-        let (paused, has_paused) = watch::channel(false);
-        let task = async move {
-            let (replicator, mut backoff) = (kv.session().replicator(), BACKOFF);
-            while replicator.newest_protocol().is_some_and(|it| it < wire::MARKED_FROM_PROTOCOL) {
-                paused.send_replace(true);
-                sleep(backoff.pause()).await;
-            }
-            run(Types::new(kv), paused, report).await;
-        };
-        Self { task: tokio::spawn(task), has_paused }
     }
 
     /// Waits until the types are active, or until this node can do nothing more to activate them.
@@ -81,23 +66,17 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
     let replicator = types.kv.session().replicator();
     let mut pending = replicator.shard_of_each_group();
     let (began, mut backoff, mut reported) = (Instant::now(), BACKOFF, None);
-    // The groups that have nothing to do until they reach protocol version 5, which records the
-    // shapes of types.
     let mut held_back = BTreeSet::new();
-    // The groups that have not raised their protocol version when this node wrote to find out.
-    let mut probed = BTreeSet::new();
     while !pending.is_empty() {
         let (status, mut problem, mut has_announced) = (replicator.status(), None, false);
         for shards in std::mem::take(&mut pending).chunks(GROUPS_AT_ONCE) {
             let settled = shards.iter().map(async |shard| {
                 let group = status.groups.get(replicator.group(shard).number() as usize);
                 let progress = match group.filter(|group| group.has_joined()) {
-                    Some(group) if held_back.contains(shard) && !has_shapes(group) => {
+                    Some(group) if held_back.contains(shard) && is_old_copy(group) => {
                         Ok(Progress::HeldBack)
                     }
-                    Some(group) => {
-                        settle(&types, status.node, (group, shard), probed.contains(shard)).await
-                    }
+                    Some(group) => settle(&types, status.node, group, shard).await,
                     // The node reports that by itself.
                     None => Ok(Progress::Waiting),
                 };
@@ -108,10 +87,6 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
                     Ok(Progress::Done) => continue,
                     Ok(Progress::Announced) => (backoff, has_announced) = (BACKOFF, true),
                     Ok(Progress::HeldBack) => drop(held_back.insert(shard.clone())),
-                    Ok(Progress::NeedsProtocol(error)) => {
-                        probed.insert(shard.clone());
-                        problem = problem.or(Some(error));
-                    }
                     progress => problem = problem.or_else(|| progress.err()),
                 }
                 pending.push(shard);
@@ -136,22 +111,21 @@ enum Progress {
     /// The next step can follow soon.
     Announced,
     Waiting,
-    /// The types are active, under a protocol version without shapes.
+    /// The types work as they are, and their announcement waits for another write.
     HeldBack,
-    /// The change of a type waits for a protocol version with shapes.
-    NeedsProtocol(Error),
 }
 
-fn has_shapes(group: &GroupStatus) -> bool {
-    group.protocol.is_none_or(|protocol| protocol >= wire::MARKED_FROM_PROTOCOL)
+/// Returns whether an announcement would upgrade the data of a single node, which may only be read.
+fn is_old_copy(group: &GroupStatus) -> bool {
+    group.members.len() + group.learners.len() == 1 && legacy::awaits_rise(group)
 }
 
 /// Takes the next steps in one group.
 async fn settle(
     types: &Types,
     node: NodeId,
-    (group, shard): (&GroupStatus, &ShardKey),
-    is_probed: bool,
+    group: &GroupStatus,
+    shard: &ShardKey,
 ) -> Result<Progress, Error> {
     let peers = group.peers.iter().map(|peer| peer.node);
     let members: BTreeSet<_> =
@@ -165,18 +139,15 @@ async fn settle(
     for consistency in [Consistency::Local, Consistency::Linearizable] {
         let options = types.read_options().consistency(consistency);
         let own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
-        let is_announced = match has_shapes(group) {
-            true => TypeStatus::is_shape_announced_by,
-            false => TypeStatus::is_announced_by,
-        };
-        let announcement = || wire::announcement(node, members.iter().copied().collect(), &own);
+        if is_old_copy(group) && own.iter().all(is_usable) {
+            return Ok(Progress::HeldBack);
+        }
         let step = async {
             if !own.iter().all(|status| status.is_announced_by(node)) {
-                types.write(shard, wire::ANNOUNCE, &announcement()).await?;
-                // That write may have raised the protocol version.
-                return Ok(true);
+                let body = wire::announcement(node, members.iter().copied().collect(), &own);
+                return types.write(shard, wire::ANNOUNCE, &body).await.map(|()| true);
             }
-            if own.iter().all(|status| is_announced(status, node)) {
+            if own.iter().all(|status| status.is_shape_announced_by(node)) {
                 return Ok(false);
             }
             let body = wire::shape_announcement(node, &own);
@@ -193,33 +164,12 @@ async fn settle(
             Err(error) => return unless_denied(error),
         }
         let mut waiting = None;
-        for status in
-            own.iter().filter(|it| !it.is_current || has_shapes(group) && !it.is_defined())
-        {
-            let missing = members.iter().filter(|member| !is_announced(status, **member));
+        for status in own.iter().filter(|it| !it.is_defined()) {
+            let missing = members.iter().filter(|member| !status.is_shape_announced_by(**member));
             let missing: Vec<_> = missing.map(ToString::to_string).collect();
-            if missing.is_empty() && !has_shapes(group) && status.active_version.is_some() {
-                // Change an active type only from protocol version 5 on. An earlier change would
-                // prevent the rollback that `node.protocol_max` keeps possible, and the new rules
-                // could not emit effects.
-                let raised = async {
-                    let is_supported = !is_probed && types.supports_shapes(shard).await?;
-                    if is_supported {
-                        types.write(shard, wire::ANNOUNCE, &announcement()).await?;
-                    }
-                    Ok(is_supported)
-                };
-                match raised.await {
-                    Ok(true) => return Ok(Progress::Announced),
-                    Ok(false) => waiting = Some(Ok(needs_protocol(status))),
-                    Err(error) => return unless_denied(error),
-                }
-            } else if missing.is_empty() {
-                let written = match has_shapes(group) {
-                    true => types.write(shard, wire::DEFINE, &wire::definition_of(status)).await,
-                    false => types.write(shard, wire::ACTIVATE, &wire::activation_of(status)).await,
-                };
-                if let Err(error) = written {
+            if missing.is_empty() {
+                let definition = wire::definition_of(status);
+                if let Err(error) = types.write(shard, wire::DEFINE, &definition).await {
                     return unless_denied(error);
                 }
             } else if status.is_current {
@@ -238,16 +188,12 @@ async fn settle(
             return waiting;
         }
     }
-    Ok(if has_shapes(group) { Progress::Done } else { Progress::HeldBack })
+    Ok(Progress::Done)
 }
 
-fn needs_protocol(status: &TypeStatus) -> Progress {
-    let problem = format!(
-        "version {} of type `{}` and its new commands wait for protocol version 5; when you need no \
-         rollback, unset node.protocol_max on all nodes",
-        status.program_version, status.name
-    );
-    Progress::NeedsProtocol(Error::new(ErrorKind::Unavailable, problem))
+/// Returns whether the group takes the commands of a type without an activation.
+const fn is_usable(status: &TypeStatus) -> bool {
+    status.is_current || status.is_database && status.program_version == 1
 }
 
 const fn is_current(status: &TypeStatus) -> bool {

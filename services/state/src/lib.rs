@@ -9,6 +9,7 @@ mod activator;
 mod adapter;
 mod commands;
 mod effects;
+mod legacy;
 mod place;
 mod retries;
 mod since;

@@ -64,13 +64,8 @@ impl Types {
         for shard in self.kv.session().replicator().shard_of_each_active_group() {
             let types = self.kv.types(&shard, self.read_options()).await?;
             let status = named(&types, name)?;
-            if status.is_defined() {
-                continue;
-            }
-            if self.supports_shapes(&shard).await? {
+            if !status.is_defined() {
                 self.write(&shard, wire::DEFINE, &wire::definition_of(status)).await?;
-            } else if !status.is_current {
-                self.write(&shard, wire::ACTIVATE, &wire::activation_of(status)).await?;
             }
         }
         Ok(())
@@ -97,29 +92,17 @@ impl Types {
         Ok(were_held)
     }
 
-    pub(crate) async fn supports_shapes(&self, shard: &ShardKey) -> Result<bool, Error> {
-        Ok(self.kv.supports_protocol(shard, wire::MARKED_FROM_PROTOCOL, self.within).await?)
-    }
-
     pub(crate) fn read_options(&self) -> ReadOptions {
         ReadOptions::default().within(self.within)
     }
 
-    /// Proposes an announcement or an activation, unless it could stop an older node.
+    /// Proposes an announcement or an activation.
     pub(crate) async fn write(
         &self,
         shard: &ShardKey,
         kind: u16,
         body: &impl Serialize,
     ) -> Result<(), Error> {
-        if !self.kv.supports_protocol(shard, wire::FROM_PROTOCOL, self.within).await? {
-            let problem = format!(
-                "types need protocol version {}; start and upgrade all members, and unset \
-                 node.protocol_max",
-                wire::FROM_PROTOCOL
-            );
-            return Err(Error::new(ErrorKind::Unavailable, problem));
-        }
         Ok(self.kv.call::<()>(shard, kind, body, self.within).await.map(drop)?)
     }
 }

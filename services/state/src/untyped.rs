@@ -11,12 +11,12 @@ use quorate_replicator::{
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions, WaitingQuery};
 use quorate_shard::state::Codec;
 use quorate_shard::state::wire::{self, Request};
-use quorate_shard::{Kv, Refusal, envelope};
+use quorate_shard::{Kv, envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use crate::adapter::Adapter;
+use crate::adapter::adapt_unresolved;
 use crate::retries::{DEFAULT_TIMEOUT, Retries, in_time, retry_read};
 
 /// How long a node holds one request for a change.
@@ -30,7 +30,7 @@ type Encode<'a> = &'a (dyn Fn(&[u8]) -> Bytes + Sync);
 
 /// What a handle writes.
 enum Operation<'a> {
-    /// A command, whose encoding an older node may ask to change.
+    /// A command, from which a node with an older program may ask to omit a field.
     Command(&'a mut Request, Encode<'a>),
     /// A command that has been proposed already.
     Resumed(Option<Codec>),
@@ -137,12 +137,11 @@ impl Untyped {
     }
 
     pub async fn query(&self, name: &str, mut query: Request) -> Result<Vec<u8>, Error> {
-        let mut adapter = Adapter::new(&self.kv, &self.namespace, self.options, 1);
         loop {
             match self.ask(wire::QUERY, &(&*self.name, name, ByteString::new(query.bytes()))).await
             {
                 Err(error) if error.kind() == ErrorKind::Invalid => {
-                    if !adapter.adapt(&mut query, &error.to_string()).await {
+                    if !query.omit_lacking_field(&error.to_string()) {
                         return Err(error);
                     }
                 }
@@ -175,14 +174,8 @@ impl Untyped {
 
     /// Returns the revision of the value's last change, and the value.
     pub async fn value(&self) -> Result<(u64, Vec<u8>), Error> {
-        let body = (&*self.name,);
-        let is_older_node = |error: &Error| {
-            matches!(error.downcast_ref(), Some(KvReadError::Refused(Refusal::UnknownKind { .. })))
-        };
-        let (revision, value): (u64, ByteBuf) = match self.ask(wire::MARKED_VALUE, &body).await {
-            Err(error) if is_older_node(&error) => self.ask(wire::VALUE, &body).await,
-            answer => answer,
-        }?;
+        let (revision, value): (u64, ByteBuf) =
+            self.ask(wire::MARKED_VALUE, &(&*self.name,)).await?;
         Ok((revision, value.into_vec()))
     }
 
@@ -231,8 +224,6 @@ impl Untyped {
         let (has_body, is_keyed) = (attempt.is_none(), kv.idempotency_key().is_some());
         // With a key, each attempt is a new frame, whose refusal says nothing about earlier ones.
         let mut unknown = None;
-        let options = ReadOptions::default().within(within);
-        let mut adapter = Adapter::new(kv, &self.namespace, options, wire::FROM_PROTOCOL);
         loop {
             let answered = match attempt.take() {
                 Some(attempt) => kv.resume_call(attempt, within).await,
@@ -245,24 +236,20 @@ impl Untyped {
             if let KvError::Session(SessionError::Propose(ProposeError::Invalid { reason })) =
                 &error
                 && let Operation::Command(command, _) = &mut operation
-                && adapter.adapt(command, reason).await
+                && command.omit_lacking_field(reason)
             {
                 continue;
             }
             let adapted = match (&error, operation.codec()) {
-                (KvError::Session(error), Some(codec)) => {
-                    adapter
-                        .adapt_unresolved(
-                            error,
-                            codec,
-                            |operation| wire::command_in(operation, &self.name),
-                            |command| match &operation {
-                                Operation::Command(_, encode) => encode(command),
-                                _ => self.operation(command),
-                            },
-                        )
-                        .await
-                }
+                (KvError::Session(error), Some(codec)) => adapt_unresolved(
+                    error,
+                    codec,
+                    |operation| wire::command_in(operation, &self.name),
+                    |command| match &operation {
+                        Operation::Command(_, encode) => encode(command),
+                        _ => self.operation(command),
+                    },
+                ),
                 _ => None,
             };
             let may_pass =

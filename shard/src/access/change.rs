@@ -19,12 +19,10 @@ use serde_bytes::Bytes as ByteString;
 use super::policy::{POLICY_BYTES_MAX, Policy};
 use super::principal::ROOT;
 use super::right::Right;
-use super::wire::{Attributed, CHANGE, EDIT, REVOKE};
+use super::wire::{Attributed, EDIT, REVOKE};
 use crate::envelope::denial::{Denial, DenialKind};
+use crate::legacy;
 use crate::{Refusal, envelope};
-
-/// The first protocol version with `EDIT` and `REVOKE`.
-pub(crate) const EDIT_FROM_PROTOCOL: u8 = 4;
 
 type Whole<'a> = (&'a ByteString, &'a ByteString, bool);
 type Edit<'a> = (&'a ByteString, &'a ByteString, &'a ByteString, &'a ByteString, bool);
@@ -48,12 +46,6 @@ pub(super) enum Decoded {
 }
 
 impl Change {
-    pub(crate) fn encode_whole(expected: &Policy, next: &Policy, is_forced: bool) -> Bytes {
-        let (expected, next) = (expected.encode(), next.encode());
-        let body = (ByteString::new(&expected), ByteString::new(&next), is_forced);
-        envelope::encode_op(CHANGE, &body)
-    }
-
     pub(crate) fn encode_edit(expected: &Policy, next: &Policy, is_forced: bool) -> Bytes {
         let added = next.except(expected);
         let kind = if added.has_revoked_keys() { REVOKE } else { EDIT };
@@ -63,10 +55,10 @@ impl Change {
         envelope::encode_op(kind, &(expected, next, removed, added, is_forced))
     }
 
-    /// Encodes an operation that every program knows, and that is stale in every group.
+    /// Encodes an operation that is stale in every group.
     pub(crate) fn encode_probe() -> Bytes {
         let unreachable = Policy::last();
-        Self::encode_whole(&unreachable, &unreachable, false)
+        Self::encode_edit(&unreachable, &unreachable, false)
     }
 
     /// Returns whether the operation would install a signing key.
@@ -85,7 +77,7 @@ impl Change {
         protocol: u8,
     ) -> Result<Decoded, Refusal> {
         let decoded = match envelope::open_op(operation)? {
-            (kind @ (EDIT | REVOKE), _) if protocol < EDIT_FROM_PROTOCOL => {
+            (kind @ (EDIT | REVOKE), _) if legacy::lacks_policy_edits(protocol) => {
                 return Err(Refusal::UnknownKind { kind });
             }
             (kind @ (EDIT | REVOKE), body) => {

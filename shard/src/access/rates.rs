@@ -19,9 +19,6 @@ const SECOND_NS: u64 = 1000 * MILLISECOND_NS;
 /// Maximum number of principals and namespaces that are occupied at once in a group.
 const SUBJECTS_MAX: usize = 64 << 10;
 
-/// The first protocol version at which the renewals of leases have a rate of their own.
-pub(super) const RENEWALS_FROM_PROTOCOL: u8 = 5;
-
 /// The rate limit for lease renewals, per principal. Further renewals count as ordinary writes.
 const RENEWALS_PER_SECOND: u64 = 1000;
 const RENEWAL_BYTES_PER_SECOND: u64 = 256 << 10;

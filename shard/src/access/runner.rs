@@ -6,6 +6,7 @@
 use quorate_replicator::ShardKey;
 
 use crate::envelope::open_op;
+use crate::legacy;
 
 /// `(type, id)`: removes the waiting effects up to that id, or one page. The reply is their number.
 pub const EFFECTS_DONE: u16 = 152;
@@ -19,10 +20,6 @@ pub const DROP_EFFECT: u16 = 158;
 /// locks in other groups have this name as a prefix.
 pub const LOCK_NAMESPACE: &str = "quorate/effects";
 
-/// The protocol version that adds the runner's exemptions from limits, `COMPLETE_EFFECT`,
-/// `DROP_EFFECT`, and effect ids that count moves.
-pub(crate) const FROM_PROTOCOL: u8 = 6;
-
 /// The size up to which a namespace with runners' locks may grow in a full group. A waiting runner
 /// takes under 1 KiB.
 const LOCK_BYTES_MAX: u64 = 256 << 10;
@@ -30,14 +27,14 @@ const LOCK_BYTES_MAX: u64 = 256 << 10;
 /// Returns whether an operation removes effects, and so is exempt from rate limits if an
 /// administrator sends it.
 pub(crate) fn is_removal(operation: &[u8], protocol: u8) -> bool {
-    protocol >= FROM_PROTOCOL
+    !legacy::limits_the_runner(protocol)
         && matches!(open_op(operation), Ok((EFFECTS_DONE | COMPLETE_EFFECT | DROP_EFFECT, _)))
 }
 
 /// Returns whether a namespace holds runners' locks, so that administrators are exempt from the
 /// limits of the access rules in it.
 pub(crate) fn has_locks(shard: &ShardKey, protocol: u8) -> bool {
-    protocol >= FROM_PROTOCOL && shard.as_str().starts_with(LOCK_NAMESPACE)
+    !legacy::limits_the_runner(protocol) && shard.as_str().starts_with(LOCK_NAMESPACE)
 }
 
 /// Returns how much an administrator may add to a namespace of `bytes` bytes in a full group.

@@ -8,14 +8,15 @@ use super::change::{Change, Decoded};
 use super::limit::Limit;
 use super::policy::{Policy, Rule};
 use super::principal::ROOT;
-use super::rates::{RENEWALS_FROM_PROTOCOL, Rates};
+use super::rates::Rates;
 use super::right::Right;
 use super::signatures::{Signatures, Verifier};
 use super::wire::{Attributed, is_change};
 use crate::access::runner;
 use crate::envelope::denial::{Denial, DenialKind};
-use crate::extension::idempotency::wire::{KEYS_FROM_PROTOCOL, Keyed};
+use crate::extension::idempotency::wire::Keyed;
 use crate::extension::permission::Permission;
+use crate::legacy;
 use crate::moves::action::is_move;
 use crate::{Refusal, envelope};
 
@@ -153,8 +154,7 @@ impl AccessState {
             Some(author) => (Some(author.principal), author.operation),
             None => (None, &frame.payload[..]),
         };
-        // In an older group, a key leaves the operation unknown, as it is to older programs.
-        let keyed = Keyed::decode(operation).filter(|_| protocol >= KEYS_FROM_PROTOCOL);
+        let keyed = Keyed::decode(operation).filter(|_| !legacy::lacks_idempotency_keys(protocol));
         let operation = keyed.map_or(operation, |keyed| keyed.operation);
         // A limit must not prevent its own removal, or prolong a move.
         let is_exempt = || principal == Some(ROOT) || is_change(operation) || is_move(operation);
@@ -171,7 +171,7 @@ impl AccessState {
         }
         let subjects = [of_principal.unwrap_or_default(), (frame.shard.as_str(), of_namespace)];
         let (rates, bytes) = (Arc::make_mut(&mut self.rates), operation.len() as u64);
-        let has_own_rate = protocol >= RENEWALS_FROM_PROTOCOL && is_renewal(operation);
+        let has_own_rate = !legacy::charges_renewals_as_writes(protocol) && is_renewal(operation);
         if !(has_own_rate && rates.charge_renewal(subjects, bytes, now)) {
             rates.charge(subjects, bytes, now)?;
         }

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use quorate_replicator::{GroupId, ReplicatorExt as _, ShardKey};
 
 use super::access::error::AccessError;
-use crate::access::change::{Change, EDIT_FROM_PROTOCOL};
+use crate::Kv;
+use crate::access::change::Change;
 use crate::access::pattern::Pattern;
 use crate::access::policy::{POLICY_BYTES_MAX, Policy};
 use crate::access::policy_error::PolicyError;
@@ -19,9 +20,7 @@ use crate::access::principal_key::PrincipalKey;
 use crate::access::right::Right;
 use crate::access::wire::READ_POLICY;
 use crate::extension::idempotency::IdempotencyKey;
-use crate::kv::protocol_probe::PROBES_MAX;
-use crate::kv::{KvError, KvReadError, ReadOptions};
-use crate::{Kv, Refusal};
+use crate::kv::{KvReadError, ReadOptions};
 
 /// How often a change starts over after a concurrent one.
 const ATTEMPTS_MAX: usize = 16;
@@ -168,8 +167,10 @@ impl Access {
             }
             let mut next = current.clone();
             if let Err(error) = edit(&mut next) {
-                // An edit such as a revocation fails when it is repeated.
-                if key.is_some() && self.probe(&self.kv, &copies[0], within).await? {
+                // An edit such as a revocation fails when it is repeated. The probe changes nothing,
+                // so only the stored reply of an earlier attempt is `true`.
+                let (shard, probe) = (&copies[0].shard, Change::encode_probe());
+                if key.is_some() && self.propose(&self.kv, shard, probe, within).await? {
                     return self.sync(within).await;
                 }
                 return Err(error.into());
@@ -259,39 +260,8 @@ impl Access {
         is_forced: bool,
         within: Duration,
     ) -> Result<bool, AccessError> {
-        let GroupCopy { shard, policy, .. } = copy;
-        let needs_edit = policy.has_additions() || next.has_additions();
-        for _ in 0..=PROBES_MAX {
-            if self.kv.protocol(shard, within).await? >= EDIT_FROM_PROTOCOL {
-                let edit = Change::encode_edit(policy, next, is_forced);
-                match self.propose(kv, shard, edit, within).await {
-                    // Another group has risen to that version first.
-                    Err(AccessError::Write(KvError::Refused(Refusal::UnknownKind { .. }))) => {}
-                    replaced => return replaced,
-                }
-            }
-            if !needs_edit {
-                let whole = Change::encode_whole(policy, next, is_forced);
-                return self.propose(kv, shard, whole, within).await;
-            }
-            // The version of an idle group rises only with a write.
-            self.probe(&self.kv.without_idempotency_key(), copy, within).await?;
-        }
-        Err(PolicyError(format!(
-            "a total size or a revocation needs protocol version {EDIT_FROM_PROTOCOL}; start and \
-             upgrade all nodes first, or remove those that stay away"
-        ))
-        .into())
-    }
-
-    /// Proposes a change without effect. Returns `true` only as the stored reply of an earlier one.
-    async fn probe(
-        &self,
-        kv: &Kv,
-        copy: &GroupCopy,
-        within: Duration,
-    ) -> Result<bool, AccessError> {
-        self.propose(kv, &copy.shard, Change::encode_probe(), within).await
+        let edit = Change::encode_edit(&copy.policy, next, is_forced);
+        self.propose(kv, &copy.shard, edit, within).await
     }
 
     async fn propose(

@@ -3,13 +3,11 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use quorate_replicator::{Commit, ProposeError, Reply, Session, SessionError, ShardKey};
+use quorate_replicator::{Commit, Reply, Session, SessionError, ShardKey};
 
+use crate::envelope;
 use crate::extension::idempotency::replies::{self, Stored};
-use crate::extension::idempotency::wire::{self, KEYS_FROM_PROTOCOL, KIND, Keyed};
-use crate::group::group_query::protocol;
-use crate::kv::protocol_probe::{PROBES_MAX, probe};
-use crate::{Refusal, envelope};
+use crate::extension::idempotency::wire::{self, Keyed};
 
 /// One attempt of a request that must take effect at most once, whichever node receives it.
 ///
@@ -71,15 +69,11 @@ impl IdempotencyKey {
         operation: &[u8],
         within: Duration,
     ) -> Result<Commit, SessionError> {
-        check_protocol(session, shard, within).await?;
         let Self { scope, request, ttl_ms, next_step, is_repeat, is_single } = self;
         let step = if *is_single { 0 } else { next_step.load(Ordering::Relaxed) };
         let keyed = Keyed { scope, request, step, ttl_ms: *ttl_ms, operation };
         let mut commit = session.propose(shard, keyed.encode(), within).await?;
         let answer = commit.reply.bytes().cloned().unwrap_or_default();
-        if envelope::open_answer(&answer) == Ok(Err(Refusal::UnknownKind { kind: KIND })) {
-            return Err(too_old());
-        }
         let stored = replies::repeated(&answer).map(envelope::decode_body::<Stored<'_>>);
         let stored = stored.and_then(Result::ok);
         is_repeat.store(stored.is_some(), Ordering::Relaxed);
@@ -91,28 +85,4 @@ impl IdempotencyKey {
         }
         Ok(commit)
     }
-}
-
-/// Keeps keys out of the log while a member may run a program that would stop at one.
-async fn check_protocol(
-    session: &Session,
-    shard: &ShardKey,
-    within: Duration,
-) -> Result<(), SessionError> {
-    let is_ready = || protocol(&**session.replicator()) >= KEYS_FROM_PROTOCOL;
-    for _ in 0..PROBES_MAX {
-        if is_ready() {
-            return Ok(());
-        }
-        probe(session, shard, within).await?;
-    }
-    if is_ready() { Ok(()) } else { Err(too_old()) }
-}
-
-fn too_old() -> SessionError {
-    let reason = format!(
-        "idempotency keys need protocol version {KEYS_FROM_PROTOCOL}; start and upgrade all \
-         nodes, or omit the key"
-    );
-    SessionError::Propose(ProposeError::Invalid { reason })
 }

@@ -18,18 +18,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{Attempt, Commit, LogTime, Session, SessionError, ShardKey};
+use quorate_replicator::{Attempt, Commit, Session, SessionError, ShardKey};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::kv::reads::{Applied, KvReadError, ReadOptions, Reads};
 use crate::client::kv::results::{Answered, answered};
 use crate::extension::idempotency::IdempotencyKey;
-use crate::group::group_query;
-use crate::kv::protocol_probe::{PROBES_MAX, probe};
 use crate::kv::{KvError, WaitingQuery};
 use crate::state::{TypeStatus, wire};
-use crate::{Refusal, Shards, envelope};
+use crate::{Shards, envelope};
 
 /// A client for the keys of all namespaces. Clones share its session.
 ///
@@ -162,8 +160,7 @@ impl Kv {
     /// [nothing new to report](crate::Extension::awaited).
     ///
     /// The answer may report nothing new at any time, so call this in a loop. `options` applies
-    /// before the wait. A remote node waits for at most a minute; one of release a58d63e is queried
-    /// after a short pause instead.
+    /// before the wait. A remote node waits for at most a minute.
     ///
     /// # Errors
     ///
@@ -182,19 +179,6 @@ impl Kv {
         read_query_answer(&self.reads.waiting_query(shard, query, options).await?)
     }
 
-    /// Returns a protocol version that all members support.
-    pub(crate) async fn protocol(
-        &self,
-        shard: &ShardKey,
-        within: Duration,
-    ) -> Result<u8, KvReadError> {
-        let options = ReadOptions::default().within(within);
-        match self.ask::<(LogTime, u8)>(shard, group_query::KIND, &(), options).await {
-            Err(KvReadError::Refused(Refusal::UnknownKind { .. })) => Ok(1),
-            answer => Ok(answer?.1),
-        }
-    }
-
     /// For the handles of types: returns the status of each type in the group of `shard`.
     #[doc(hidden)]
     pub async fn types(
@@ -204,34 +188,6 @@ impl Kv {
     ) -> Result<Vec<TypeStatus>, KvReadError> {
         let encoded: Bytes = self.ask(shard, wire::TYPES, &(), options).await?;
         wire::decode(&encoded).map_err(|problem| KvReadError::Answer { problem })
-    }
-
-    /// Returns whether the members of the group of `shard` all support protocol `version`.
-    ///
-    /// A service calls this before it proposes operations that older members would stop at. An
-    /// idle group needs a write to find out, which this makes.
-    ///
-    /// # Errors
-    ///
-    /// That write failed.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: the write changes no data.
-    pub async fn supports_protocol(
-        &self,
-        shard: &ShardKey,
-        version: u8,
-        within: Duration,
-    ) -> Result<bool, SessionError> {
-        for _ in 0..=PROBES_MAX {
-            match self.protocol(shard, within).await {
-                Ok(agreed) if agreed < version => probe(&self.session, shard, within).await?,
-                // If the query has failed, the caller's write reports why.
-                _ => return Ok(true),
-            }
-        }
-        Ok(false)
     }
 }
 

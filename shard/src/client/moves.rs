@@ -14,13 +14,13 @@ use quorate_replicator::{GroupId, ShardKey};
 use super::moves::error::MoveError;
 use super::moves::location::Location;
 use super::moves::mover::Mover;
-use crate::kv::{KvReadError, OrgReadOptions, ReadOptions};
+use crate::Kv;
+use crate::kv::{OrgReadOptions, ReadOptions};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::moves::action::{Action, Listing, PAGE_BYTES_MAX};
 use crate::moves::apply::LISTING_MAX;
 use crate::state::wire::HAS_VALUES;
 use crate::store::routing::placement::Role;
-use crate::{Kv, Refusal};
 
 /// Moves namespaces between groups. Once an access rule exists, every method needs
 /// [`Right::Admin`](crate::access::Right::Admin) on all namespaces.
@@ -147,12 +147,10 @@ impl Moves {
     ) -> Result<BTreeSet<ShardKey>, MoveError> {
         let (options, mut found) = (ReadOptions::local().within(within), BTreeSet::new());
         let Some(first) = locations.first() else { return Ok(found) };
-        // Most clusters have no types, and an older node does not know the query.
-        match self.kv.types(&first.shard, options).await {
-            Err(KvReadError::Refused(Refusal::UnknownKind { .. })) => return Ok(found),
-            Ok(types) if types.is_empty() => return Ok(found),
-            types => types?,
-        };
+        // Most clusters have no types.
+        if self.kv.types(&first.shard, options).await?.is_empty() {
+            return Ok(found);
+        }
         for Location { shard, .. } in locations {
             if self.kv.ask(shard, HAS_VALUES, &(), options).await? {
                 found.insert(shard.clone());
@@ -170,7 +168,7 @@ impl Moves {
         let (mover, status) = (self.mover(&any, within), self.kv.session().replicator().status());
         let groups: Vec<_> = status.active_groups().map(|group| group.group).collect();
         let mut roles: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        // With one group nothing has moved, and its nodes need not know the action.
+        // With one group nothing has moved.
         for group in groups.into_iter().filter(|_| status.groups.len() > 1) {
             let mut after = None;
             loop {

@@ -10,9 +10,9 @@ use quorate_replicator::Outcomes;
 
 use crate::extension::extensions::Extensions;
 use crate::group::world::World;
+use crate::legacy;
 use crate::store::core::Core;
 use crate::store::deadline::Deadline;
-use crate::store::jumps::JUMPS_FROM_PROTOCOL;
 use crate::store::shard::{Shard, State};
 use crate::{Refusal, envelope};
 
@@ -22,12 +22,6 @@ pub(crate) const KIND: u16 = 131;
 /// Returns whether an operation is the removal of its namespace.
 pub(crate) fn is_removal(operation: &[u8]) -> bool {
     matches!(envelope::open_op(operation), Ok((KIND, _)))
-}
-
-pub(crate) fn too_old() -> Refusal {
-    // This text is hashed into the history and must not change.
-    let detail = "namespaces can be removed from protocol version 4 on; upgrade all nodes first";
-    Refusal::Other { code: KIND, detail: detail.into() }
 }
 
 /// One removal. The caller takes the shard out of the world unless a later frame writes to it.
@@ -56,11 +50,10 @@ impl Removal<'_> {
         envelope::decode_body::<()>(envelope::open_op(operation)?.1)?;
         let mut tables = self.state.used_tables();
         let with_data = tables.find(|table| !self.extensions.is_disposable(*table));
-        if self.core.protocol < JUMPS_FROM_PROTOCOL {
-            return Err(too_old());
-        }
         // These texts are hashed into the history and must not change.
-        let detail = if self.state.placement.is_some() {
+        let detail = if legacy::lacks_jumps(self.core.protocol) {
+            "namespaces can be removed from protocol version 4 on; upgrade all nodes first".into()
+        } else if self.state.placement.is_some() {
             "the namespace has taken part in a move, and its groups must remember that".into()
         } else if let Some(extension) = with_data.and_then(|it| self.extensions.of_table(it)) {
             format!("the namespace is not empty; delete its data in `{}` first", extension.name())

@@ -31,8 +31,7 @@ pub struct LongPoll {
 }
 
 impl LongPoll {
-    /// The query kind under which a client sends this request. Nodes of release a58d63e refuse it
-    /// with [`UnknownKind`](crate::Refusal::UnknownKind).
+    /// The query kind under which a client sends this request.
     pub const KIND: u16 = 99;
 
     /// Creates a request.
@@ -60,8 +59,7 @@ pub struct WaitingQuery {
 }
 
 impl WaitingQuery {
-    /// The query kind under which a client sends this request. Nodes of release a58d63e refuse it
-    /// with [`UnknownKind`](Refusal::UnknownKind).
+    /// The query kind under which a client sends this request.
     pub const KIND: u16 = 98;
 
     /// Creates a request for an extension's query of `kind`.

@@ -27,7 +27,6 @@ mod long_poll;
 mod op;
 pub(crate) mod page;
 pub(crate) mod plain_put;
-pub(crate) mod protocol_probe;
 mod reply;
 pub(crate) mod row;
 

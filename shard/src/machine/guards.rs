@@ -19,12 +19,11 @@ use quorate_replicator::{
 use super::ShardMachine;
 use crate::access::{self, Permission, SizeLimits, Verifier, operation_of};
 use crate::group::group_query;
-use crate::kv::protocol_probe;
+use crate::legacy;
 use crate::state::apply::TypeOperation;
 use crate::state::catalog::NotActive;
 use crate::state::registry::Type;
-use crate::state::request::check_protocol;
-use crate::state::wire::{ANNOUNCE, ANNOUNCE_SHAPES, DEFINE, MARKED_FROM_PROTOCOL, TYPES};
+use crate::state::wire::{ANNOUNCE, ANNOUNCE_SHAPES, DEFINE, TYPES};
 use crate::state::{Context, Replicated, admission};
 use crate::{Refusal, Shards, envelope};
 
@@ -76,9 +75,7 @@ impl Guards {
         }
         match envelope::open_op(operation) {
             Ok((ANNOUNCE | ANNOUNCE_SHAPES | DEFINE, _)) => Ok(None),
-            Ok(_) if access::is_change(operation) || operation == protocol_probe::operation() => {
-                Ok(None)
-            }
+            Ok(_) if access::is_change(operation) || legacy::is_probe(operation) => Ok(None),
             Ok(_) => Err(format!(
                 "this cluster runs a custom state machine, the database `{name}`, and has no keys, \
                  locks or events; use its application's own client"
@@ -110,23 +107,15 @@ impl Guards {
     }
 
     /// As [`StateMachine::admits`].
-    pub fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
-        // A release without guards stops at any frame that is not a bare command, so all other
-        // frames need a newer protocol version.
-        let Some(command) = self.command_in(frame)? else { return check_protocol(protocol) };
-        if operation_of(&frame.payload).len() < frame.payload.len() {
-            check_protocol(protocol)?;
-        }
+    pub fn admits(&self, frame: &Frame) -> Result<(), String> {
+        let Some(command) = self.command_in(frame)? else { return Ok(()) };
         let own = self.own();
-        if protocol >= MARKED_FROM_PROTOCOL
-            && own.version() > 1
-            && self.version(command).map_err(|it| it.to_string())?.is_none()
-        {
+        if own.version() > 1 && self.version(command).map_err(|it| it.to_string())?.is_none() {
             return Err(format!(
                 "{NOT_ACTIVE}not all members have announced the database's version"
             ));
         }
-        admission::check_command(own, &self.machine.types.group, command, protocol)
+        admission::check_command(own, &self.machine.types.group, command)
     }
 
     /// Applies a batch, and passes its commands to `run`.

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use super::action::{Cursor, PAGE_PIECES_MAX, Page, Piece};
 use crate::Refusal;
 use crate::extension::extensions::Extensions;
+use crate::legacy;
 use crate::limits::KEY_BYTES_MAX;
 use crate::rows::mark::Mark;
 use crate::rows::row::{HEADER_BYTES, Row};
 use crate::rows::table::VALUE_TABLE;
 use crate::store::changes::{Change, ChangeList, Written};
-use crate::store::jumps::{JUMPS_FROM_PROTOCOL, Jumps};
+use crate::store::jumps::Jumps;
 use crate::store::layout::{self, CHANGES, Part, StoredChange, TABLE_MAX};
 use crate::store::routing::placement::Placement;
 use crate::store::rules_version;
@@ -120,7 +121,7 @@ pub(super) fn check(
                 contents.bytes += change.cost();
                 contents.changes.push(change);
             }
-            None if key == JUMPS_KEY && protocol >= JUMPS_FROM_PROTOCOL => {
+            None if key == JUMPS_KEY && !legacy::lacks_jumps(protocol) => {
                 let jumps = Jumps::decode(&value).ok_or_else(invalid)?;
                 require(page.is_last && page.revision >= revision.max(jumps.floor()))?;
                 contents.jumps = Some(jumps);

@@ -9,13 +9,9 @@ use quorate_replicator::frozen_text::NOT_ACTIVE;
 use super::catalog::{Definition, GroupTypes};
 use super::fields::{Fields, TRIALS_MAX, Without, is_blank, places};
 use super::registry::{Registry, Type};
-use super::request::{check_protocol, check_received};
+use super::request::check_received;
 use super::schema::Schema;
-use super::wire::{
-    ACTIVATE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT, EFFECTS_DONE,
-    RELEASE_EFFECTS, read_command,
-};
-use crate::access::runner;
+use super::wire::{ACTIVATE, COMMAND, COMPLETE_EFFECT, read_command};
 use crate::envelope::{decode_body, open_op};
 
 /// Checks an operation on `namespace`. A malformed one is refused when it is applied.
@@ -23,48 +19,35 @@ pub(crate) fn check(
     registry: &Registry,
     types: &GroupTypes,
     (namespace, operation): (&ShardKey, &[u8]),
-    protocol: u8,
 ) -> Result<(), String> {
     match open_op(operation) {
-        Ok((ANNOUNCE_SHAPES | DEFINE | EFFECTS_DONE | RELEASE_EFFECTS, _)) => {
-            check_protocol(protocol)
-        }
         Ok((ACTIVATE, body)) => {
             let Ok((name, Definition { version, .. })) = decode_body(body) else { return Ok(()) };
             let active = types.catalog().active.get(name).map(|active| active.version);
             let own = registry.get(name)?;
             if active.is_some_and(|active| own.migrates(active, version)) {
                 return Err(format!(
-                    "the migration of type `{name}` needs protocol version 5; upgrade all nodes \
-                     and the operator's program, and unset node.protocol_max"
+                    "this activation would skip the migration of type `{name}`; upgrade the \
+                     operator's program"
                 ));
             }
             Ok(())
         }
-        Ok((COMPLETE_EFFECT | DROP_EFFECT, _)) if protocol < runner::FROM_PROTOCOL => Err(format!(
-            "it needs protocol version {}, so upgrade all nodes, and unset node.protocol_max",
-            runner::FROM_PROTOCOL
-        )),
         Ok((kind @ (COMMAND | COMPLETE_EFFECT), body)) => {
             let Some((name, command)) = read_command(kind, body) else { return Ok(()) };
             let own = registry.get(name)?;
             if let Some(problem) = types.why_unstorable(namespace, own.name) {
                 return Err(format!("{problem}; correct the program, or remove the value"));
             }
-            check_command(own, types, command, protocol)
+            check_command(own, types, command)
         }
         _ => Ok(()),
     }
 }
 
 /// Checks that all members read an encoded command alike.
-pub(crate) fn check_command(
-    own: &Type,
-    types: &GroupTypes,
-    command: &[u8],
-    protocol: u8,
-) -> Result<(), String> {
-    check_received(own.codecs.command, command, protocol)?;
+pub(crate) fn check_command(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), String> {
+    check_received(own.codecs.command, command)?;
     check_others(own, types, command).map_err(|what| {
         let name = own.name;
         format!(

@@ -9,7 +9,7 @@ use quorate_replicator::limits::REPLY_KEPT_BYTES_MAX;
 use quorate_replicator::{LogTime, Outcomes, Position};
 use serde_bytes::Bytes as ByteString;
 
-use super::catalog::{Definition, MARKED_FROM_PROTOCOL};
+use super::catalog::Definition;
 use super::checkpoint::TypesState;
 use super::context::Context;
 use super::registry::{Registry, is_name};
@@ -17,14 +17,14 @@ use super::row::{TABLE, TABLES};
 use super::steps::Task;
 use super::wire::{
     self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, Announcement, COMMAND, COMPLETE_EFFECT, DEFINE,
-    DROP_EFFECT, EFFECTS_DONE, EffectId, FROM_PROTOCOL, RELEASE_EFFECTS, REMOVE, ShapeAnnouncement,
+    DROP_EFFECT, EFFECTS_DONE, EffectId, RELEASE_EFFECTS, REMOVE, ShapeAnnouncement,
 };
 use super::{change, outbox};
-use crate::access::runner;
 use crate::access::{Admission, Permission, SizeLimits};
 use crate::envelope::{self, decode_body, write_body};
 use crate::extension::idempotency::replies::Once;
 use crate::extension::transact::transact;
+use crate::legacy;
 use crate::store::core::Core;
 use crate::store::shard::{Shard, ShardView, State};
 use crate::{Refusal, ShardContext};
@@ -53,12 +53,12 @@ impl<'a> TypeOperation<'a> {
     ) -> Result<bool, Refusal> {
         // The refusals are hashed into the history, so their texts must not change.
         match kind {
-            _ if self.core.protocol < FROM_PROTOCOL => Err(Refusal::UnknownKind { kind }),
+            _ if legacy::lacks_types(self.core.protocol) => Err(Refusal::UnknownKind { kind }),
             COMMAND => {
                 let (name, command): (_, &ByteString) = decode_body(body)?;
                 self.command(name, command, None, answer)
             }
-            COMPLETE_EFFECT if self.core.protocol >= runner::FROM_PROTOCOL => {
+            COMPLETE_EFFECT if !legacy::lacks_effect_completion(self.core.protocol) => {
                 let (name, id, command): (_, _, &ByteString) = decode_body(body)?;
                 if outbox::size_of(ShardView { state: self.state }, name, id).is_none() {
                     write_reply(answer, None);
@@ -95,7 +95,7 @@ impl<'a> TypeOperation<'a> {
                 self.types.group.catalog().activate(name, definition);
                 self.changed_catalog(body, answer)
             }
-            _ if self.core.protocol < MARKED_FROM_PROTOCOL => Err(Refusal::UnknownKind { kind }),
+            _ if legacy::lacks_shapes(self.core.protocol) => Err(Refusal::UnknownKind { kind }),
             ANNOUNCE_SHAPES => {
                 let (node, shapes): ShapeAnnouncement = decode_body(body)?;
                 let mut catalog = self.types.group.catalog();
@@ -117,7 +117,7 @@ impl<'a> TypeOperation<'a> {
                 self.changed_catalog(body, answer)
             }
             EFFECTS_DONE => self.effects_done(body, answer),
-            DROP_EFFECT if self.core.protocol >= runner::FROM_PROTOCOL => {
+            DROP_EFFECT if !legacy::lacks_effect_completion(self.core.protocol) => {
                 self.drop_effect(body, answer)
             }
             RELEASE_EFFECTS => {

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_replicator::application::{DroppedFields, Edit};
+use quorate_replicator::application::Edit;
 use quorate_replicator::frozen_text::NOT_ACTIVE;
 use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
@@ -17,9 +17,6 @@ use super::schema::Schema;
 use super::variants;
 use crate::envelope;
 use crate::group::world::World;
-
-/// The protocol version from which a group has the marked encoding, shapes and migrations.
-pub const MARKED_FROM_PROTOCOL: u8 = 5;
 
 /// The namespace and the type of a value.
 pub(super) type ValueId = (ShardKey, &'static str);
@@ -205,7 +202,7 @@ pub(crate) struct GroupTypes {
     pub(crate) unstable: OnceLock<String>,
     /// How this program differs from the restored checkpoint, and what of that it drops.
     pub(crate) edits: OnceLock<Vec<Edit>>,
-    pub(crate) dropped: OnceLock<DroppedFields>,
+    pub(crate) dropped: OnceLock<String>,
     /// Describes the first field that this program has ignored in a command.
     pub(crate) ignored: OnceLock<String>,
 }

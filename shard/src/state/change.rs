@@ -2,7 +2,6 @@
 
 use quorate_replicator::{LogTime, Position};
 
-use super::catalog::MARKED_FROM_PROTOCOL;
 use super::checkpoint::TypesState;
 use super::context::Context;
 use super::encoding::Encoding;
@@ -10,6 +9,7 @@ use super::outbox;
 use super::registry::Type;
 use super::row::{self, TABLE};
 use super::steps::Task;
+use crate::legacy;
 use crate::{Refusal, ShardContext};
 
 /// The pause before a deadline that its value has left in the past is handled again.
@@ -104,7 +104,7 @@ fn changed(
 ) {
     let (core, shard, state) = context.parts();
     let held = state.values.get_mut(name).expect("a row stands for a value");
-    if core.protocol >= MARKED_FROM_PROTOCOL {
+    if !legacy::keeps_plain_values(core.protocol) {
         held.is_plain = false;
     }
     if held.changed_in != core.journal.generation() {

@@ -7,13 +7,14 @@ use quorate_replicator::application::{Digests, Review};
 use quorate_replicator::{CheckpointPairs, GroupId, LogTime, Pair, Position};
 
 use super::catalog::{Catalog, Definition, GroupTypes, Shape, ValueId};
-use super::encoding::{Encoding, TRIALS_FROM_PROTOCOL};
+use super::encoding::Encoding;
 use super::image::Sketch;
 use super::panics::{catching, on_deep_stack};
 use super::recent_steps::RecentSteps;
 use super::steps::Steps;
 use super::stored::{self, Stored};
 use crate::envelope;
+use crate::legacy;
 use crate::store::layout;
 use crate::store::shard::Shard;
 
@@ -66,7 +67,7 @@ impl TypesState {
     /// checkpoint encode the marked values of `shards` again.
     #[inline]
     pub(crate) fn follow(&mut self, protocol: u8, shards: impl FnOnce() -> Vec<Arc<Shard>>) {
-        if self.marked == Encoding::Marked || protocol < TRIALS_FROM_PROTOCOL {
+        if self.marked == Encoding::Marked || legacy::guesses_hash_tables(protocol) {
             return;
         }
         self.marked = Encoding::Marked;
@@ -93,7 +94,7 @@ impl TypesState {
 
     /// Returns whether the group has reached protocol version 6.
     pub(super) fn has_trials(&self) -> bool {
-        self.marked == Encoding::Marked || self.restored_under >= TRIALS_FROM_PROTOCOL
+        self.marked == Encoding::Marked || !legacy::guesses_hash_tables(self.restored_under)
     }
 
     /// Returns whether a type becomes active at the end of the current batch.

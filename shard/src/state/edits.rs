@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_replicator::application::{DroppedFields, Edit, Program};
+use quorate_replicator::application::{Edit, Program};
 use quorate_replicator::msgpack::recording_ignored;
 
 use super::catalog::{Catalog, Definition, GroupTypes, Shape};
@@ -75,17 +75,14 @@ fn not_zero(own: &Type, default: &[u8]) -> BTreeSet<String> {
 }
 
 /// Describes the lost paths, for the problem `fields_dropped`.
-pub(super) fn dropped(edits: &[Edit]) -> Option<DroppedFields> {
+pub(super) fn dropped(edits: &[Edit]) -> Option<String> {
     let lost = || edits.iter().flat_map(|edit| edit.lost.iter().map(move |path| (edit, path)));
     let named =
         lost().take(NAMED_MAX).map(|(it, path)| format!("`{path:.200}` of type `{}`", it.name));
     let fields = named.reduce(|all, next| all + ", nor " + &next)?;
     let reads = lost().any(|(edit, _)| !edit.unwritten.is_empty());
     let verbs = if reads { "does not write" } else { "neither reads nor writes" };
-    Some(DroppedFields {
-        description: format!("this program {verbs} the stored field {fields}"),
-        has_new_version: lost().all(|(edit, _)| edit.program == Program::NewVersion),
-    })
+    Some(format!("this program {verbs} the stored field {fields}"))
 }
 
 /// Returns whether an operation activates a new version of a type that has values.

@@ -7,10 +7,10 @@ use quorate_replicator::{ErrorKind, into_error};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::catalog::MARKED_FROM_PROTOCOL;
 use super::codecs::replicable;
 use super::encoding::Encoding;
 use super::encoding::unstable::Unstable;
+use crate::legacy;
 use crate::limits::{EMITTED_BYTES_MAX, EMITTED_EFFECTS_MAX};
 
 /// Why an effect was not emitted. It is the same on all nodes.
@@ -26,7 +26,7 @@ pub enum EmitError {
     /// The context belongs to another type.
     #[error("a type can emit only its own effects")]
     OtherType,
-    /// The group uses a protocol version below 5, because not all nodes are upgraded.
+    /// The command is replayed from a log of a protocol version below 5.
     #[error("effects need protocol version 5")]
     OldProtocol,
     /// The outbox is full, and the running command was returned by the handler of an effect. Such a
@@ -83,7 +83,9 @@ impl Emitted {
     ) -> Result<(), EmitError> {
         match self.within {
             Some((name, _)) if name != of => return Err(EmitError::OtherType),
-            Some((_, ..MARKED_FROM_PROTOCOL)) => return Err(EmitError::OldProtocol),
+            Some((_, protocol)) if legacy::lacks_effects(protocol) => {
+                return Err(EmitError::OldProtocol);
+            }
             _ => {}
         }
         let encoded = replicable(effect, Encoding::Marked.under(self.protocol()));

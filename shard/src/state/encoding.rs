@@ -34,10 +34,6 @@ use crate::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};
 /// Maximum nesting of replies and answers. A caller decodes them on its own stack.
 const ANSWER_DEPTH_MAX: usize = 1024;
 
-/// The protocol version from which the encoder tests whether a collection keeps its order, instead
-/// of guessing.
-pub(super) const TRIALS_FROM_PROTOCOL: u8 = 6;
-
 /// The form in which a type is sent or stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Encoding {
@@ -62,7 +58,7 @@ impl Encoding {
     #[must_use]
     pub const fn under(self, protocol: u8) -> Self {
         match self {
-            Self::Marked if protocol < TRIALS_FROM_PROTOCOL => Self::Guessed,
+            Self::Marked if crate::legacy::guesses_hash_tables(protocol) => Self::Guessed,
             other => other,
         }
     }

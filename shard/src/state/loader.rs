@@ -146,7 +146,7 @@ impl<'a> ValueLoader<'a> {
         let found =
             group.edits.get_or_init(|| edits::find(self.registry, &group.catalog(), self.paths));
         if let Some(dropped) = edits::dropped(found) {
-            tracing::warn!("{}", dropped.description);
+            tracing::warn!("{dropped}");
             group.dropped.get_or_init(|| dropped);
         }
         Ok(self.types)

@@ -19,8 +19,8 @@ use super::catalog::GroupTypes;
 use super::context::Context;
 use super::effect_id::EffectId;
 use super::row::OUTBOX as TABLE;
-use crate::access::runner;
 use crate::envelope::refusal::{OUTBOX_FULL_CODE, Refusal};
+use crate::legacy;
 use crate::limits::{EMITTED_BYTES_MAX, OUTBOX_EFFECTS_MAX};
 use crate::store::shard::ShardView;
 use crate::{RowView, ShardContext};
@@ -84,7 +84,8 @@ pub(super) fn store(
 ) {
     for (number, effect) in (0..).zip(step.take_encoded_effects()) {
         let (core, _, state) = context.parts();
-        let placement = state.placement.as_ref().filter(|_| core.protocol >= runner::FROM_PROTOCOL);
+        let placement =
+            state.placement.as_ref().filter(|_| !legacy::effect_ids_ignore_moves(core.protocol));
         let moves = placement.map_or(0, |placement| placement.role.epoch);
         let key = EffectId::new(step.position(), number).after_moves(moves).key(name);
         context.put_beyond_limits(TABLE, &key, None, &[&effect]).expect("the key is short");

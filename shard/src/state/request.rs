@@ -1,22 +1,18 @@
 //! A command or query on its way to nodes whose program may be older than the caller's.
 //!
-//! The caller first sends the marked encoding. If a node refuses that, or one of the fields, the
-//! caller sends a form that the node can read, but only if that form means the same.
+//! If a node refuses one of the fields, the caller leaves it out, but only if the request then
+//! means the same.
 
-use quorate_replicator::frozen_text::{FrozenText, LACKS_FIELD, NOT_ACTIVE};
+use quorate_replicator::frozen_text::{FrozenText, LACKS_FIELD};
 use quorate_replicator::msgpack::Outline;
 use quorate_replicator::{Error, ErrorKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::catalog::MARKED_FROM_PROTOCOL;
 use super::codecs::Codec;
+use super::encoding::Encoding;
 use super::encoding::draft::Draft;
-use super::encoding::{Encoding, difference};
 use super::fields::{Fields, Without, is_blank};
-
-/// Callers of release 0.1.2 recognise this part of a refusal, so it must not change.
-const NEEDS_PROTOCOL: &str = "it needs protocol version 5, so upgrade all nodes";
 
 /// A hash table is very unlikely to keep its order through this many decodings.
 const DECODINGS_AS_PROOF: usize = 64;
@@ -99,21 +95,10 @@ impl Request {
     }
 
     /// Leaves out the field that a node names in its `reason` for a refusal, if the field has its
-    /// default. Returns whether it could, or `None` if the refusal names no field.
-    pub fn omit_lacking_field(&mut self, reason: &str) -> Option<bool> {
-        let FrozenText::LacksField(name) = FrozenText::parse(reason)? else { return None };
-        Some(self.without(name).map(|bytes| self.bytes = bytes).is_some())
-    }
-
-    /// Changes the encoding, if the request then means the same. Returns whether it could.
-    pub fn convert(&mut self, encoding: Encoding) -> bool {
-        let Ok(bytes) = self.codec.convert(&self.bytes, encoding) else { return false };
-        let [meant, read] =
-            [&self.bytes, &bytes].map(|it| self.codec.convert(it, Encoding::Marked));
-        let echo = |bytes: &[u8]| self.codec.convert(bytes, Encoding::Marked).ok();
-        let is_same = matches!((meant, read), (Ok(meant), Ok(read))
-            if difference::check(&meant, &read, &echo).is_ok());
-        is_same.then(|| self.bytes = bytes).is_some()
+    /// default. Returns whether it could.
+    pub fn omit_lacking_field(&mut self, reason: &str) -> bool {
+        let Some(FrozenText::LacksField(name)) = FrozenText::parse(reason) else { return false };
+        self.without(name).map(|bytes| self.bytes = bytes).is_some()
     }
 
     fn without(&self, name: &str) -> Option<Vec<u8>> {
@@ -123,28 +108,16 @@ impl Request {
     }
 }
 
-/// Fails if the group's protocol version is too old for the marked encoding, so that some members
-/// may not support it.
-pub(crate) fn check_protocol(protocol: u8) -> Result<(), String> {
-    if protocol < MARKED_FROM_PROTOCOL {
-        Err(format!("{NOT_ACTIVE}{NEEDS_PROTOCOL}, and unset node.protocol_max"))
-    } else {
-        Ok(())
-    }
-}
-
-/// Refuses a marked command that other members might not decode, or of which this program would
-/// ignore a part. Plain commands always pass, because the older clients that send them cannot retry
-/// without a field.
+/// Refuses a marked command of which this program would ignore a part. Plain commands always pass,
+/// because the older clients that send them cannot retry without a field.
 ///
 /// # Errors
 ///
 /// The reason of the refusal.
-pub fn check_received(codec: Codec, command: &[u8], protocol: u8) -> Result<(), String> {
+pub fn check_received(codec: Codec, command: &[u8]) -> Result<(), String> {
     if Encoding::of(command) == Encoding::Plain {
         return Ok(());
     }
-    check_protocol(protocol)?;
     ignored(codec, command, |_| true)?.map_or(Ok(()), |name| Err(format!("{LACKS_FIELD}{name}`")))
 }
 

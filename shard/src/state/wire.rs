@@ -10,7 +10,6 @@ use quorate_replicator::{Error, ErrorKind, NodeId};
 use serde::Serialize;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-pub use super::catalog::MARKED_FROM_PROTOCOL;
 use super::catalog::{Definition, Shape, Summary};
 pub use super::effect_id::EffectId;
 pub use super::encoding::spelling::is_negative_zero;
@@ -25,9 +24,6 @@ use crate::envelope::refusal::Refusal;
 use crate::envelope::{self, Bounded};
 use crate::limits::{MEMBERS_MAX, TYPES_MAX};
 
-/// Every program with this protocol version knows these kinds, even if it has no types.
-pub const FROM_PROTOCOL: u8 = 4;
-
 /// All kinds of operations and queries.
 pub(crate) const KINDS: RangeInclusive<u16> = 140..=159;
 
@@ -37,7 +33,7 @@ pub const COMMAND: u16 = 140;
 pub const REMOVE: u16 = 141;
 /// An [`announcement`]. The reply is nil.
 pub const ANNOUNCE: u16 = 142;
-/// An [`activation_of`] a type. The reply is nil.
+/// The [`activation`] of a type, without its shape. The reply is nil.
 pub const ACTIVATE: u16 = 143;
 /// The [`definition_of`] a type, which takes effect at the end of its batch. The reply is nil.
 pub const DEFINE: u16 = 144;
@@ -110,7 +106,8 @@ pub fn shape_announcement(node: NodeId, types: &[TypeStatus]) -> impl Serialize 
     announcement
 }
 
-/// Like [`activation_of`], but the group also records the type's shape, and migrates its values.
+/// Returns the body that makes a group use a type as the node of `status` has it. The group records
+/// the type's shape, and migrates its values.
 pub fn definition_of(status: &TypeStatus) -> impl Serialize {
     // A group records a shape only if the definition lists all commands that it has ever had.
     let mut definition = status.definition.clone();
@@ -147,11 +144,6 @@ pub fn announcement(
     let types = types.iter().map(|it| (it.name.clone(), it.definition.summary()));
     let announcement: Announcement = (node, Bounded(members), Bounded(types.collect()));
     announcement
-}
-
-/// Returns the body that makes a group use a type as the node of `status` has it.
-pub fn activation_of(status: &TypeStatus) -> impl Serialize {
-    (&status.name, &status.definition)
 }
 
 /// Returns the operation that makes a group use `T`, from the next batch on.

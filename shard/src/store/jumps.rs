@@ -8,9 +8,6 @@ use std::sync::atomic::AtomicBool;
 /// How many jumps a namespace remembers. Each one after the first takes a restore or a recovery.
 const JUMPS_MAX: usize = 64;
 
-/// The first protocol version at which a namespace can have jumps.
-pub(crate) const JUMPS_FROM_PROTOCOL: u8 = 4;
-
 /// The revisions before and after each jump of a namespace, oldest first.
 ///
 /// Few namespaces have any, so the list takes a single pointer in a shard.

@@ -1,11 +1,15 @@
-//! Mixed clusters: some founders support only the first protocol version until they restart.
+//! Mixed clusters: some founders support only the previous protocol version until they restart.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use quorate_engine::ProtocolVersion;
 use quorate_replicator::{GroupStatus, NodeId};
 
 use crate::violation::{Checked, violation};
+
+/// The version of the old nodes. The others propose it too, as they would during a rolling upgrade.
+const OLD: ProtocolVersion = ProtocolVersion::V5;
 
 /// One in this many seeds begins with a mixed cluster.
 const MIXED_IN: u64 = 3;
@@ -28,13 +32,14 @@ impl Upgrades {
         Self { starting_old: old.clone(), is_mixed: !old.is_empty(), old, has_risen: false }
     }
 
-    /// Returns the newest version that a starting node supports.
-    pub(super) fn start(&mut self, node: NodeId) -> ProtocolVersion {
+    /// Returns the versions that a starting node proposes.
+    pub(super) fn start(&mut self, node: NodeId) -> RangeInclusive<ProtocolVersion> {
         if self.starting_old.remove(&node) {
-            return ProtocolVersion::V1;
+            return OLD..=OLD;
         }
         self.old.remove(&node);
-        ProtocolVersion::NEWEST
+        (if self.is_mixed { OLD } else { ProtocolVersion::OLDEST_PROPOSED })
+            ..=ProtocolVersion::NEWEST
     }
 
     /// Checks that the version does not rise while an old node votes. Returns `true` when the
@@ -42,7 +47,7 @@ impl Upgrades {
     ///
     /// `voters` are those that the node's engine has reported. The members in `status` may lag.
     pub(super) fn check(&mut self, status: &GroupStatus, voters: &[NodeId]) -> Checked<bool> {
-        if self.has_risen || status.protocol <= Some(ProtocolVersion::V1.number()) {
+        if self.has_risen || status.protocol <= Some(OLD.number()) {
             return Ok(false);
         }
         self.has_risen = true;

@@ -144,7 +144,7 @@ struct WatchedDriver<D> {
 
 impl<D: EngineDriver> EngineDriver for WatchedDriver<D> {
     const NAME: &'static str = D::NAME;
-    const CAPABILITIES: Option<Capabilities> = D::CAPABILITIES;
+    const CAPABILITIES: Capabilities = D::CAPABILITIES;
     type Config = D::Config;
 
     fn check(&self, config: &D::Config) -> Result<(), String> {
@@ -302,10 +302,6 @@ impl Engine for Watched {
 
     fn compares_snapshots(&self) -> bool {
         self.engine.compares_snapshots()
-    }
-
-    fn trusts_majority(&self) -> bool {
-        self.engine.trusts_majority()
     }
 
     fn membership(&self) -> quorate_replicator::Membership {

@@ -24,6 +24,9 @@ use outbox::Outbox;
 use step::{Outcome, Simulated, Step};
 use view::View;
 
+/// The first protocol version with replicated types.
+const TYPES_FROM_PROTOCOL: u8 = 4;
+
 /// The pause before a deadline that its value has left in the past is handled again.
 const DEADLINE_PAUSE_MS: u64 = 100;
 
@@ -214,7 +217,7 @@ impl TypeModel {
         // A Byzantine proposer may make up a malformed frame, which changes nothing.
         let Ok((kind, body)) = envelope::open_op(&frame.frame.payload) else { return Ok(None) };
         Ok(match kind {
-            wire::ACTIVATE if protocol < wire::FROM_PROTOCOL => {
+            wire::ACTIVATE if protocol < TYPES_FROM_PROTOCOL => {
                 self.coverage.count("activations at an old protocol version");
                 Some(Expected::Refusal)
             }

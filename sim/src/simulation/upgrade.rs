@@ -129,7 +129,7 @@ impl<'a> Run<'a> {
             let checked = machine.knows(&frame).and_then(|()| machine.validate(&frame));
             match checked.and_then(|()| machine.admits(&frame, u8::MAX)) {
                 Ok(()) => return self.decide(frame, format!("{description} in {namespace}")),
-                Err(reason) if command.omit_lacking_field(&reason) == Some(true) => {}
+                Err(reason) if command.omit_lacking_field(&reason) => {}
                 Err(_) => break,
             }
         }

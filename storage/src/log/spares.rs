@@ -182,12 +182,6 @@ impl Spares {
         self.list().files -= count as u64;
     }
 
-    /// Returns the free space of the disk, in bytes and in segments beside the missing spares.
-    pub(super) fn free(&self) -> Option<(u64, u64)> {
-        let (free, missing) = (self.disk.free_bytes()?, self.wanted.saturating_sub(self.ready().0));
-        Some((free, (free / self.segment_bytes).saturating_sub(missing as u64)))
-    }
-
     /// Takes a spare, and creates one if none is ready.
     ///
     /// Returns [`LogError::Full`] if there is no space for one; that is not a fault.

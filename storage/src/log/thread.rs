@@ -12,12 +12,11 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, Shared, Spares, StallDetector};
+use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, Shared, Spares};
 use crate::{Group, Record, Seq};
 
 /// The fault cause after a panic. Completes the phrase "could not".
@@ -47,8 +46,6 @@ pub struct LogThread {
     reader: LogReader,
     spares: Spares,
     flush_latency: Option<Duration>,
-    /// The active segment at the last call of `take_low_space`.
-    checked_segment: AtomicU32,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -65,7 +62,6 @@ struct Queue {
     work: Condvar,
     /// Wakes the filler for a missing spare or shutdown.
     fill: Condvar,
-    stall: StallDetector,
     release_interval: Duration,
 }
 
@@ -121,11 +117,9 @@ impl LogThread {
             }),
             work: Condvar::new(),
             fill: Condvar::new(),
-            stall: StallDetector::new(log.config.stall_timeout),
             release_interval: log.config.release_interval,
         });
         let (reader, flush_latency) = (log.reader(), log.flush_latency());
-        let checked_segment = AtomicU32::new(log.active.segment);
         let (spares, log_state) = (log.spares.clone(), Arc::clone(&log.shared));
         let (queue, to_fill) = (Arc::clone(&shared), spares.clone());
         let filler = std::thread::Builder::new()
@@ -143,14 +137,7 @@ impl LogThread {
                 return Err(error);
             }
         };
-        Ok(Self {
-            shared,
-            reader,
-            spares,
-            flush_latency,
-            checked_segment,
-            threads: vec![writer, filler],
-        })
+        Ok(Self { shared, reader, spares, flush_latency, threads: vec![writer, filler] })
     }
 
     /// Returns a reader of the durable entries.
@@ -173,26 +160,6 @@ impl LogThread {
     /// The answer stays after the log has recovered, so it also explains an earlier refusal.
     pub fn lacks_descriptors(&self) -> bool {
         self.spares.lacks_descriptors()
-    }
-
-    /// Whether the log has started a segment on a nearly full disk since the last call.
-    #[deprecated(note = "use `Log::space`")]
-    pub fn take_low_space(&self) -> bool {
-        let active = self.reader.shared.state().files.keys().next_back().copied().unwrap_or(0);
-        self.checked_segment.swap(active, Ordering::Relaxed) != active
-            && self.spares.free().is_some_and(|(_, segments)| segments < 2)
-    }
-
-    /// Returns the free space on the disk.
-    #[deprecated(note = "use `Disk::free_bytes`")]
-    pub fn take_free_bytes(&self) -> Option<u64> {
-        self.spares.free().map(|(bytes, _)| bytes)
-    }
-
-    /// Returns a handle that reports whether the disk is stalled.
-    #[deprecated(note = "a node judges its disk itself; see `Metrics::slow_disk`")]
-    pub fn stall_detector(&self) -> StallDetector {
-        self.shared.stall.clone()
     }
 
     /// Queues writes of a group, in order, and returns immediately.
@@ -306,10 +273,10 @@ impl Writer {
     fn serve(&mut self) -> Result<(), LogError> {
         loop {
             let closing = self.take();
-            let fed = self.queue.stall.time(|| self.feed.feed(&mut self.log), |_| false)?;
+            let fed = self.feed.feed(&mut self.log)?;
             // Commit the admitted writes even if others are blocked: they may free space.
             let full = !self.commit(closing)? || !fed;
-            self.more = self.queue.stall.time(|| self.log.maintain_segments(), |_| false)?;
+            self.more = self.log.maintain_segments()?;
             self.note(closing);
             match (closing, full) {
                 // A waiting trim has just freed space.
@@ -348,7 +315,7 @@ impl Writer {
     fn commit(&mut self, all: bool) -> Result<bool, LogError> {
         while self.log.wants_commit() || all && self.log.has_pending() {
             let (began, pending) = (Instant::now(), self.log.pending_bytes());
-            let durable = match self.queue.stall.time(|| self.log.commit(), Result::is_ok) {
+            let durable = match self.log.commit() {
                 Ok(durable) => durable,
                 Err(LogError::Full) => return Ok(false),
                 Err(error) => return Err(error),
@@ -480,12 +447,10 @@ mod tests {
             health: Health::Ok,
             ended: None,
         };
-        let stall = StallDetector::new(log.config.stall_timeout);
         Queue {
             state: Mutex::new(state),
             work: Condvar::new(),
             fill: Condvar::new(),
-            stall,
             release_interval: Duration::from_secs(60),
         }
     }

@@ -294,23 +294,6 @@ async fn stream_continues_a_query_with_the_first_command_that_its_answer_lacks()
     }
 }
 
-/// Release 0.1.1 does not record which commands it has refused.
-#[tokio::test(start_paused = true)]
-async fn stream_cannot_begin_before_a_checkpoint_of_protocol_version_4() {
-    let builder = Cluster::builder("raft", 1).register::<Desk>();
-    let mut cluster = start(builder.configure(|config| config.node.protocol_max = 4)).await;
-    let [node] = nodes(&cluster);
-    desk(node).propose(Command::Book(0)).await.unwrap();
-    node.checkpoint(MINUTE).await.unwrap();
-    cluster.restart(NodeId::new(1)).await.unwrap();
-    let [node] = nodes(&cluster);
-    let error = desk(node).commands(Cursor::beginning()).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
-    let mut later = desk(node).commands(Cursor::now()).await.unwrap();
-    desk(node).propose(Command::BookIn(60_000)).await.unwrap();
-    assert_eq!(later.next().await.unwrap().command, Command::BookIn(60_000));
-}
-
 #[tokio::test(start_paused = true)]
 async fn reader_that_fell_behind_is_told_and_continues_from_a_read() {
     let builder = Cluster::builder("raft", 1).register::<Desk>();

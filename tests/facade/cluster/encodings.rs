@@ -1,4 +1,4 @@
-//! A command whose outcome is unknown meets a node that cannot read its encoding.
+//! A command whose outcome is unknown meets a node that refuses it for now.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -37,8 +37,6 @@ impl Replicated for Counter {
 enum Mishap {
     RequestLost,
     AnswerLost,
-    /// A node of release 0.1.1 gets the marked encoding.
-    OldNode,
     /// A node that lags has not applied the activation of the type.
     Lagging,
 }
@@ -63,26 +61,17 @@ impl Script for Route {
             Some(Mishap::AnswerLost) => {
                 self.0.propose(frame, within).await.and(Ok(Decision::Timeout))
             }
-            Some(Mishap::OldNode) => refuse("wrong msgpack marker Reserved"),
             Some(Mishap::Lagging) => refuse("not active yet: not all members have announced it"),
         }
     }
 }
 
-/// The protocol version of a node, and the faults to inject into a command for it.
-const CASES: [(u8, &[Mishap]); 5] = [
-    (4, &[Mishap::RequestLost]),
-    (4, &[Mishap::RequestLost, Mishap::OldNode, Mishap::AnswerLost]),
-    (5, &[Mishap::AnswerLost, Mishap::OldNode]),
-    (5, &[Mishap::AnswerLost, Mishap::OldNode, Mishap::AnswerLost]),
-    (5, &[Mishap::AnswerLost, Mishap::Lagging]),
+/// The faults to inject into a command.
+const CASES: [&[Mishap]; 3] = [
+    &[Mishap::RequestLost],
+    &[Mishap::RequestLost, Mishap::Lagging, Mishap::AnswerLost],
+    &[Mishap::AnswerLost, Mishap::Lagging],
 ];
-
-fn config(protocol: u8) -> Config {
-    let mut config = Config::in_memory();
-    config.node.protocol_max = protocol;
-    config
-}
 
 /// Returns a client like `kv` whose commands meet the mishaps.
 fn routed(kv: &Kv, mishaps: &[Mishap]) -> Kv {
@@ -92,17 +81,17 @@ fn routed(kv: &Kv, mishaps: &[Mishap]) -> Kv {
 }
 
 /// Returns a node whose counter is 1, and a handle that meets the mishaps.
-async fn counter(protocol: u8, mishaps: &[Mishap]) -> (Node, State<Counter>) {
-    let node = NodeBuilder::new(config(protocol)).register::<Counter>().open().await.unwrap();
+async fn counter(mishaps: &[Mishap]) -> (Node, State<Counter>) {
+    let node = NodeBuilder::new(Config::in_memory()).register::<Counter>().open().await.unwrap();
     node.state::<Counter>(&shard()).within(MINUTE).propose(1).await.unwrap();
     let counter = State::new(routed(node.kv(), mishaps), &shard()).within(MINUTE);
     (node, counter)
 }
 
 #[tokio::test]
-async fn command_is_applied_once_in_whichever_encoding_arrives_first() {
-    for (protocol, mishaps) in CASES {
-        let (_node, counter) = counter(protocol, mishaps).await;
+async fn command_is_applied_once_whichever_attempt_arrives() {
+    for mishaps in CASES {
+        let (_node, counter) = counter(mishaps).await;
         assert_eq!(counter.propose(10).await.unwrap(), 11, "{mishaps:?}");
         assert_eq!(counter.propose(0).await.unwrap(), 11, "{mishaps:?}");
     }
@@ -122,8 +111,8 @@ impl Queries for NoQueries {
 async fn command_of_a_database_is_applied_once_too() {
     // The reply counts the commands that have been applied.
     let append = || RedbCommand::Append("key".into(), "x".into());
-    for (protocol, mishaps) in CASES {
-        let node = Node::open_with(config(protocol), Machine::new(Redb::open)).await.unwrap();
+    for mishaps in CASES {
+        let node = Node::open_with(Config::in_memory(), Machine::new(Redb::open)).await.unwrap();
         let direct = node.database::<Redb>(&shard()).within(MINUTE);
         direct.propose(append()).await.unwrap();
         let link =
@@ -135,8 +124,8 @@ async fn command_of_a_database_is_applied_once_too() {
 }
 
 #[tokio::test]
-async fn resumed_command_changes_its_encoding_too() {
-    let (_node, counter) = counter(4, &[Mishap::RequestLost]).await;
+async fn resumed_command_is_applied_once_too() {
+    let (_node, counter) = counter(&[Mishap::RequestLost]).await;
     let unknown = counter.within(Duration::ZERO).propose(10).await.unwrap_err();
     assert_eq!(unknown.kind(), ErrorKind::OutcomeUnknown, "{unknown}");
     assert_eq!(counter.resume(unknown).await.unwrap(), 11);

@@ -229,19 +229,3 @@ async fn caller_and_node_hold_a_declared_command_until_its_version_is_active() {
     sell::<_, 2>(first, Declared { amount: 0 }).await.unwrap();
     assert_eq!(total::<Declared, 2>(first).await, 10);
 }
-
-#[tokio::test(start_paused = true)]
-async fn log_before_protocol_6_replays_without_a_field() {
-    let has_started = AtomicBool::new(false);
-    let builder = Cluster::builder("raft", 1).shards(move |_, shards| {
-        match has_started.swap(true, Ordering::Relaxed) {
-            true => shards.register::<Till<Gross, 1>>(),
-            false => shards.register::<Till<Discounted, 1>>(),
-        }
-    });
-    let (mut cluster, id) =
-        (start(builder.configure(|it| it.node.protocol_max = 5)).await, NodeId::new(1));
-    sell::<_, 1>(cluster.node(id), Discounted { amount: 9, discount: 1 }).await.unwrap();
-    cluster.restart(id).await.unwrap();
-    assert_eq!(total::<Gross, 1>(cluster.node(id)).await, 9);
-}

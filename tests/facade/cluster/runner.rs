@@ -66,6 +66,34 @@ impl Emits for Jobs {
     type Effect = u32;
 }
 
+/// An older program of [`Jobs`], whose nodes refuse the command `Report`.
+#[derive(Default, Serialize, Deserialize)]
+struct Unreported {
+    started: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+enum OldCommand {
+    Start(u32),
+}
+
+impl Replicated for Unreported {
+    const NAME: &str = Jobs::NAME;
+    type Command = OldCommand;
+    type Reply = ();
+
+    fn apply(&mut self, OldCommand::Start(count): OldCommand, context: &Context) {
+        for _ in 0..count {
+            self.started += 1;
+            context.emit::<Self>(&self.started).unwrap();
+        }
+    }
+}
+
+impl Emits for Unreported {
+    type Effect = u32;
+}
+
 const GROUPS: u32 = 2;
 
 async fn cluster(size: u64, seed: u64) -> Cluster {
@@ -182,15 +210,14 @@ async fn command_needs_its_rights_but_no_limit_or_halt_stops_a_client() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_command_keeps_its_effect_and_repeats_no_call() {
-    let builder = Cluster::builder("raft", 1).register::<Jobs>();
-    let cluster = start(builder.configure(|config| config.node.protocol_max = 5)).await;
+    let cluster = start(Cluster::builder("raft", 1).register::<Unreported>()).await;
     let ([node], (handler, mut calls), own) = (nodes(&cluster), reporting(), tenant(true));
     jobs(node, &own).propose(Command::Start(2)).await.unwrap();
     let problem = run(node.kv(), handler);
     for job in [1, 2] {
         sleep(MINUTE).await;
         let (call, problem) = (calls.try_recv().unwrap(), problem.borrow().clone().unwrap());
-        assert!(problem.contains("protocol version 6") && problem.contains(&call.id), "{problem}");
+        assert!(problem.contains("Report") && problem.contains(&call.id), "{problem}");
         assert_eq!((call.value, calls.len()), (job, 0));
         let (.., id) = wire::EffectId::parse(&call.id).unwrap();
         assert!(outbox(node, &own).drop_effect(id).await.unwrap());

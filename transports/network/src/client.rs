@@ -33,6 +33,7 @@ const THIS_CLIENT: &str = "this client";
 /// # use std::sync::Arc;
 /// # use quorate_replicator::{BulkOffer, BulkSink, Bytes, Channel, ClusterId};
 /// # use quorate_replicator::{Inbound, NodeId, PeerState, Transport};
+/// # use quorate_transport_network::*;
 /// # use quorate_transport_quic::*;
 /// # #[derive(Debug)]
 /// # struct NoPeers;
@@ -65,7 +66,7 @@ const THIS_CLIENT: &str = "this client";
 /// # let issue = |subject| authority.issue(&subject, Validity::days(1));
 /// # let node = issue(Subject::node(cluster, NodeId::new(1)))?;
 /// # let ops = issue(Subject::client(cluster, "ops")?)?;
-/// let config = QuicConfig::listening("127.0.0.1:0".parse()?);
+/// let config = NetworkConfig::listening("127.0.0.1:0".parse()?);
 /// let node = QuicTransport::bind(node.identity()?, 1, config)?;
 /// node.serve_clients(Arc::new(Greeter));
 /// # node.receive(Arc::new(NoPeers));

@@ -37,7 +37,6 @@ mod codec;
 mod config;
 mod contact;
 mod credential_error;
-mod deprecated;
 mod dial;
 mod error;
 mod explain;

@@ -27,7 +27,8 @@ use quorate_replicator::{
     BulkId, BulkOffer, BulkSink, BulkSource, Bytes, Channel, ClusterId, Inbound, NodeId, PeerState,
     SendError, Transport,
 };
-use quorate_transport_quic::{Authority, QuicConfig, QuicTransport, Subject, Validity};
+use quorate_transport_network::{Authority, NetworkConfig, Subject, Validity};
+use quorate_transport_quic::QuicTransport;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc};
@@ -242,7 +243,7 @@ async fn ours(shape: Shape) -> Figures {
     let nodes = [1, 2].map(|node| {
         let subject = Subject::node(cluster, NodeId::new(node));
         let issued = authority.issue(&subject, Validity::days(1)).expect("a certificate");
-        let mut config = QuicConfig::listening(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        let mut config = NetworkConfig::listening(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
         config.limits.bulk_bytes_per_second = 0;
         let identity = issued.identity().expect("an identity");
         Arc::new(QuicTransport::bind(identity, 1, config).expect("a transport"))

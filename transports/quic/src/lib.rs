@@ -5,14 +5,15 @@
 //!
 //! ```
 //! # use quorate_replicator::{ClusterId, NodeId, Transport};
-//! # use quorate_transport_quic::{Authority, QuicConfig, QuicTransport, Subject, Validity};
+//! # use quorate_transport_network::{Authority, NetworkConfig, Subject, Validity};
+//! # use quorate_transport_quic::QuicTransport;
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let authority = Authority::create("example", Validity::days(3650))?;
 //! let cluster = ClusterId::new([7; 16]);
 //! let issued = authority.issue(&Subject::node(cluster, NodeId::new(1)), Validity::days(365))?;
 //!
-//! let config = QuicConfig::listening("127.0.0.1:0".parse()?);
+//! let config = NetworkConfig::listening("127.0.0.1:0".parse()?);
 //! let transport = QuicTransport::bind(issued.identity()?, 1, config)?;
 //! transport.add_peer(NodeId::new(2), "node2.example:7410");
 //! assert_eq!(transport.peers().len(), 1);
@@ -36,16 +37,6 @@ mod socket;
 mod windows;
 
 pub use endpoint::Quic;
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub use quorate_transport_network::fuzzing;
-pub use quorate_transport_network::{
-    Authority, CLIENT_NAME_BYTES_MAX, CertificateInfo, ClientLink, ClientName, ClientStatus,
-    Clients, CongestionControl, ConnectError, CredentialError, Direction, Expiry, Identity, Issued,
-    Lane, LaneError, LaneReceiver, LaneSender, Limits, NetworkConfig as QuicConfig,
-    NetworkError as QuicError, NetworkStatus as QuicStatus, PeerStatus, Refusal, Secret, Subject,
-    SubjectError, TransferStatus, Validity, check_runtime, peer_table,
-};
 
 /// The QUIC endpoint of a node.
 pub type QuicTransport = quorate_transport_network::NetworkTransport<Quic>;

@@ -8,9 +8,10 @@ use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{ClusterId, Driver, Durability, NodeId, Replicator, Transport as _};
 use quorate_shard::{Shards, ShardsBuilder};
-use quorate_transport_quic::{
-    Authority, Clients, Identity, Limits, QuicClient, QuicConfig, QuicTransport, Subject, Validity,
+use quorate_transport_network::{
+    Authority, Clients, Identity, Limits, NetworkConfig, Subject, Validity,
 };
+use quorate_transport_quic::{QuicClient, QuicTransport};
 
 use crate::cluster::{Maker, Nodes};
 use crate::no_peers::NoPeers;
@@ -117,7 +118,7 @@ where
         let id = NodeId::new(node as u64 + 1);
         let identity = self.identity(&Subject::node(CLUSTER, id));
         let endpoint = &mut self.endpoints.lock().unwrap()[node];
-        let mut config = QuicConfig::listening(endpoint.address);
+        let mut config = NetworkConfig::listening(endpoint.address);
         config.limits.accepts_per_second = 1000;
         let quic = QuicTransport::bind(identity, 1, config).unwrap();
         quic.receive(Arc::new(NoPeers));

@@ -6,7 +6,7 @@ use quorate_engine::engine::{Deliver, Input, Verdict};
 use quorate_storage::{Body, Entry, Index, Tag};
 
 use super::World;
-use super::node::{Event, Reading};
+use super::node::Event;
 use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
@@ -93,16 +93,11 @@ impl<F: EngineFactory> World<'_, F> {
 
     /// Settles the proposals whose outcome this delivery determines.
     pub(super) fn batch_done(&mut self, node: usize, entry: &Entry) {
-        for (number, offered) in self.payloads.iter_mut().enumerate() {
+        for offered in &mut self.payloads {
             let here = offered.home == node && offered.body == entry.body;
             if here && matches!(entry.body, Body::Frames(_)) {
                 offered.done = true;
                 offered.idle_since = None;
-                for read in &mut self.reads {
-                    if read.stage == Reading::Through(number) {
-                        read.stage = Reading::Over;
-                    }
-                }
             }
         }
         for payload in self.shells[node].settle_up_to(entry.index) {

@@ -58,7 +58,6 @@ pub(super) struct Read {
 pub(super) enum Reading {
     Asked,
     Waits(Index),
-    Through(Payload),
     Over,
 }
 

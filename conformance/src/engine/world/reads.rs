@@ -1,12 +1,10 @@
 //! Issuing linearizable reads and checking their answers.
 
 use quorate_engine::engine::{Input, ReadAnswer, ReadId};
-use quorate_storage::Body;
 
 use super::World;
-use super::node::{Offered, Read, Reading};
+use super::node::{Read, Reading};
 use crate::engine::factory::EngineFactory;
-use crate::harness::batch;
 
 /// The ids of a host do not fit in 32 bits, so those of the suite do not either.
 const READ_ID_BASE: u64 = 1 << 61;
@@ -47,15 +45,6 @@ impl<F: EngineFactory> World<'_, F> {
                 ),
             ),
             ReadAnswer::At(index) => self.reads[read_index].stage = Reading::Waits(index),
-            #[expect(deprecated, reason = "engines may still give this answer")]
-            ReadAnswer::ThroughLog => {
-                let number = self.payloads.len();
-                let text = format!("{}, seed {}, marker {number}", self.case, self.seed);
-                let body = Body::Frames(batch(text));
-                let idle_since = Some(self.now);
-                self.payloads.push(Offered { home: node, body, idle_since, done: false });
-                self.reads[read_index].stage = Reading::Through(number);
-            }
             ReadAnswer::Retry => {}
         }
     }

@@ -62,7 +62,7 @@ impl<F: EngineFactory> World<'_, F> {
             let Some(payload) = self.payloads.iter().position(idle) else { return };
             let Some(demand) = self.call(node, |engine, _| engine.demand()) else { return };
             let at = match demand {
-                Demand::Here { batches: 0, .. } => {
+                Demand::Here { batches: 0 } => {
                     self.violation(node, "Demand::Here asks for at least one batch")
                 }
                 Demand::Here { .. } => node,

@@ -11,7 +11,7 @@ use quorate_engine::engine::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, LogWrite, Now, Opening,
     Output, Placed, ReadAnswer, ReadId,
 };
-use quorate_replicator::{AdminError, NodeId, Role};
+use quorate_replicator::{AdminError, Capabilities, NodeId, Role, Tolerance};
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
 /// A fault that can be planted in the single-node engine.
@@ -111,6 +111,7 @@ pub(crate) struct Driver {
 
 impl EngineDriver for Driver {
     const NAME: &'static str = "alone";
+    const CAPABILITIES: Capabilities = Capabilities::new(Tolerance::SingleNode, &[]);
     type Config = ();
 
     fn open(&self, (): &(), opening: Opening, out: &mut Output) -> Result<Box<dyn Engine>, String> {

@@ -1,5 +1,5 @@
 //! A single-node engine that queries its host. It has candidates validated before writing them,
-//! fetches entries from the log, and answers reads with `ReadAnswer::ThroughLog`.
+//! and fetches entries from the log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,7 +9,7 @@ use quorate_engine::engine::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, Now, Opening, Output,
     Placed, ReadAnswer, Verdict,
 };
-use quorate_replicator::{AdminError, NodeId, Role};
+use quorate_replicator::{AdminError, Capabilities, NodeId, Role, Tolerance};
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
 const PROOF: &[u8] = b"sure";
@@ -52,6 +52,7 @@ struct Asking {
 
 impl EngineDriver for Driver {
     const NAME: &'static str = "asking";
+    const CAPABILITIES: Capabilities = Capabilities::new(Tolerance::SingleNode, &[]);
     type Config = ();
 
     fn open(&self, (): &(), opening: Opening, out: &mut Output) -> Result<Box<dyn Engine>, String> {
@@ -100,8 +101,7 @@ impl Engine for Asking {
                     self.decided = index;
                 }
             }
-            #[expect(deprecated, reason = "the suite must keep accepting this answer")]
-            Input::Read(id) => out.reads.push((id, ReadAnswer::ThroughLog)),
+            Input::Read(id) => out.reads.push((id, ReadAnswer::At(self.last_placed))),
             Input::Checkpointed { index, trim_below, .. } => {
                 out.write(false, Record::Trim { below: trim_below });
                 self.tickets += 1;

@@ -13,7 +13,7 @@ use quorate_engine::engine::{
     Outgoing, Output, Placed, ReadAnswer, ReadId, TimerId,
 };
 use quorate_replicator::limits::BATCH_BYTES_MAX;
-use quorate_replicator::{AdminError, NodeId, Role};
+use quorate_replicator::{AdminError, Capabilities, NodeId, Role, Tolerance};
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
 /// A fault that can be planted in the primary-backup engine.
@@ -115,6 +115,7 @@ struct Primary {
 
 impl EngineDriver for Driver {
     const NAME: &'static str = "primary";
+    const CAPABILITIES: Capabilities = Capabilities::new(Tolerance::Crashes, &[]);
     type Config = ();
 
     fn open(&self, (): &(), opening: Opening, out: &mut Output) -> Result<Box<dyn Engine>, String> {

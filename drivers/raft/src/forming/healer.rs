@@ -226,10 +226,9 @@ impl View<'_> {
     }
 }
 
-/// Returns whether the sender can dial `node`. Earlier releases do not report that, so their
-/// connections count instead.
+/// Returns whether the sender can dial `node`.
 fn reaches(sender: &Introduction, node: NodeId) -> bool {
-    sender.dialled.as_ref().unwrap_or(&sender.connected).contains(&node)
+    sender.dialled.as_ref().is_some_and(|nodes| nodes.contains(&node))
 }
 
 fn has(group: &GroupStatus, node: NodeId) -> bool {

@@ -38,8 +38,7 @@ pub struct Introduction {
     pub addresses: AddressBook,
     /// In an answer of the leader, why the receiver does not have its role yet.
     pub note: String,
-    /// The founding that the node belongs to, or is joining. Earlier releases lack this field and
-    /// the following ones.
+    /// The founding that the node belongs to, or is joining.
     pub founding: Option<u64>,
     /// The index of the last change of the first group's members, if the node is among them.
     pub listed_at: Option<u64>,
@@ -105,8 +104,7 @@ impl Introduction {
     /// Returns whether this node may use the introduction `theirs`, which it must not if that comes
     /// from another founding.
     pub fn believes(&self, theirs: &Self) -> bool {
-        // Earlier releases report no founding. Such a sender is from another cluster if its list of
-        // members lacks this node.
+        // A sender without a founding is from another cluster if its members lack this node.
         let is_stranger = theirs.founding.is_none()
             && self.listed_at.is_some()
             && !theirs.members.is_empty()
@@ -187,7 +185,8 @@ impl Introduction {
         let nodes = |reader: &mut Reader<'_>| {
             (0..reader.count(NODES_MAX, 8)?).map(|_| reader.node()).collect::<Result<_, _>>()
         };
-        let released = Self {
+        let number = |reader: &mut Reader<'_>| Ok(reader.bool()?.then_some(reader.u64()?));
+        Ok(Self {
             process: reader.u64()?,
             node: Some(reader.u64()?).filter(|number| *number != 0).map(NodeId::new),
             role: match reader.u8()? {
@@ -202,20 +201,12 @@ impl Introduction {
             connected: nodes(&mut reader)?,
             addresses: AddressBook::read(&mut reader)?,
             note: printable(&reader.text(4 * NOTE_CHARS_MAX)?),
-            ..Self::default()
-        };
-        if reader.is_at_end() {
-            return Ok(released);
-        }
-        let mut number = || Ok::<_, Malformed>(reader.bool()?.then_some(reader.u64()?));
-        Ok(Self {
-            founding: number()?,
-            listed_at: number()?,
-            replace_after: number()?.map(Duration::from_millis),
+            founding: number(&mut reader)?,
+            listed_at: number(&mut reader)?,
+            replace_after: number(&mut reader)?.map(Duration::from_millis),
             is_new: reader.bool()?,
             is_fork: reader.bool()?,
             dialled: reader.bool()?.then(|| nodes(&mut reader)).transpose()?,
-            ..released
         })
     }
 }
@@ -261,12 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn earlier_release_is_believed_only_by_its_members() {
-        const APPENDED_BYTES: usize = 3 * 9 + 3;
+    fn sender_without_a_founding_is_believed_only_by_its_members() {
         let own = member(1, 7, "n1 0 a:1\nn2 0 b:1");
         for (book, is_believed) in [("n1 0 a:1\nn2 0 b:1", true), ("n2 1 c:1", false)] {
-            let bytes = member(2, 8, book).encode();
-            let theirs = Introduction::decode(&bytes[..bytes.len() - APPENDED_BYTES]).unwrap();
+            let theirs = Introduction { founding: None, ..member(2, 8, book) };
             assert_eq!(own.believes(&theirs), is_believed);
         }
     }

@@ -1,7 +1,7 @@
 //! A reader, a writer and a revoked client through an upgrade, lost disks and a restore.
 //!
-//! `QUORATE_TEST_OLD_BINARY` names the `shop` of an older release. Without it, this program plays
-//! that part with `node.protocol_max = 4`.
+//! `QUORATE_TEST_OLD_BINARY` names the `shop` of the last release. Without it, this program plays
+//! that part.
 
 use std::process::Command as Program;
 use std::time::Duration;
@@ -14,10 +14,7 @@ use super::{Load, PATIENCE, Place, SHOP, free_address};
 const NODES: [u64; 3] = [1, 2, 3];
 
 fn old_program() -> Program {
-    let old = env::var_os("QUORATE_TEST_OLD_BINARY").unwrap_or_else(|| SHOP.into());
-    let mut program = Program::new(old);
-    program.env("QUORATE_NODE_PROTOCOL_MAX", "4");
-    program
+    Program::new(env::var_os("QUORATE_TEST_OLD_BINARY").unwrap_or_else(|| SHOP.into()))
 }
 
 /// Three nodes with a secret, which lets an empty one take the place of its former member.
@@ -80,16 +77,13 @@ async fn clients_keep_their_rights_after_an_upgrade_through_lost_disks_and_a_res
     let (_client, shop) = cluster.place.connect().await;
     let mut load = Load::paced(&shop, Duration::from_millis(200)).await;
     for node in NODES {
-        let early = "--connect cluster/client/client.toml --within 2s access grant client * admin";
-        cluster.place.run(early).unwrap_err();
         load.wait_for_orders(100).await;
         cluster.place.kill(node);
         cluster.start(node, Program::new(SHOP));
         cluster.await_three_voters().await;
     }
 
-    let grant = || cluster.by("client", "access grant client * admin");
-    until("the guards begin", PATIENCE, grant, Result::is_ok).await.unwrap();
+    cluster.by("client", "access grant client * admin").unwrap();
     for (name, rights) in [("reader", "read"), ("writer", "write"), ("thief", "read,write")] {
         cluster.by("client", &format!("access grant {name} * {rights}")).unwrap();
     }

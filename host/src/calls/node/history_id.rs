@@ -13,8 +13,7 @@ use crate::threads::command::ForGroup;
 
 const FIRST_GROUP: GroupId = GroupId::new(0);
 
-/// How often to propose frames in order to get a history id. The first may not suffice, because the
-/// members may agree on the protocol version only after the first batches.
+/// How often to propose a frame in order to get a history id. A frame may be rejected.
 const FRAMES_MAX: usize = 3;
 
 impl HostNode {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_replicator::{OpenError, Tolerance, Transport};
 use quorate_storage::{DataDir, DataMode, Disk, Inventory, LogConfig};
 
-use super::opening::{examine, open_error};
+use super::opening::open_error;
 use super::policy::{Action, Facts, Finding, Peers, decide};
 use super::{marker, quorum_query, voters};
 use crate::HostConfig;
@@ -107,7 +107,7 @@ fn judge(
     let facts = Facts { has_database, peers, ..Facts::default() };
     let directory = DataDir::open(Arc::clone(disk), &identity, DataMode::Existing, [0; 16]);
     let worst = directory.and_then(|directory| {
-        let examination = examine(&directory, log)?;
+        let examination = directory.examine(log)?;
         if examination.checkpoints().is_empty() {
             // Only the attempt shows whether the log can be mended.
             marker::add(&**disk, &examination.mend()?);

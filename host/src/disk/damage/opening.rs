@@ -5,12 +5,11 @@ use std::sync::Arc;
 use quorate_engine::{GroupStores, OpenDatabase, Stores};
 use quorate_replicator::{Env, GroupId, OpenError};
 use quorate_storage::{
-    DamagedCheckpoint, DataDir, DataDirError, DataMode, Disk, Examination, Identity, LogConfig,
+    DamagedCheckpoint, DataDir, DataDirError, DataMode, Disk, Identity, LogConfig,
 };
 
 use super::marker;
 use super::policy::{Action, Facts, Peers, decide};
-use crate::disk::notes::Notes;
 use crate::driver::ConfiguredDriver;
 
 type Opened = (Stores, Vec<OpenDatabase>);
@@ -61,7 +60,7 @@ impl Mender<'_> {
     pub(crate) fn mend(&self) -> Result<bool, DataDirError> {
         let disk = Arc::clone(&self.disk);
         let directory = DataDir::open(disk, self.identity, DataMode::Existing, [0; 16])?;
-        let examination = examine(&directory, self.log)?;
+        let examination = directory.examine(self.log)?;
         for damaged in examination.checkpoints() {
             let peers = self.peers(damaged, directory.store());
             let facts = Facts { has_database: self.has_database, peers, ..Facts::default() };
@@ -89,20 +88,6 @@ impl Mender<'_> {
             }
         }
     }
-}
-
-/// Examines a directory. If the end of its log is lost, this also keeps older programs from it.
-pub(super) fn examine<'a>(
-    directory: &'a DataDir,
-    log: &'a LogConfig,
-) -> Result<Examination<'a>, DataDirError> {
-    directory.examine(log).inspect_err(|error| {
-        if matches!(error, DataDirError::ShortLog { .. })
-            && let Err(error) = Notes::of(directory).bar_older_programs(error.to_string())
-        {
-            tracing::warn!("an older program could start with this data: {error}");
-        }
-    })
 }
 
 /// Checks open stores against their inventory, and describes the damaged small files.

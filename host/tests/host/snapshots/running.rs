@@ -15,8 +15,8 @@ use quorate_engine::{
 };
 use quorate_host::{HostConfig, Hosted, LogConfig};
 use quorate_replicator::{
-    ClusterId, Consistency, Decision, Driver, Env, Frame, Health, MonotonicClock, NodeId,
-    OpenError, Replicator, SessionId,
+    Capabilities, ClusterId, Consistency, Decision, Driver, Env, Frame, Health, MonotonicClock,
+    NodeId, OpenError, Replicator, SessionId, Tolerance,
 };
 use quorate_storage::{Body, Index, Record, Recovered, SimDisk};
 use quorate_transport_memory::MemoryHub;
@@ -41,6 +41,7 @@ struct FollowsEngine {
 
 impl EngineDriver for Follows {
     const NAME: &'static str = "none";
+    const CAPABILITIES: Capabilities = Capabilities::new(Tolerance::SingleNode, &[]);
     type Config = LocalConfig;
 
     fn open(

@@ -117,7 +117,7 @@ impl<'a> Session<'a> {
         }
         let reached = self.replicator.read_barrier(shard, Consistency::Linearizable, self.within);
         let group = reached.await.map_err(Failure::service)?.group;
-        // Released nodes do not know addresses, and none is needed for the home group.
+        // The home group needs no address.
         let is_home = group == self.replicator.group(shard);
         let addressed = if is_home { shard.clone() } else { shard.in_group(group) };
         namespaces.insert(addressed.clone());

@@ -36,7 +36,7 @@ pub(super) fn check(
     let mut config = stored::complete(&Config::in_dir(directory))?;
     // As in the new configuration. Otherwise a node that never joined would found a group alone.
     config.node.founders = nodes.iter().map(|at| at.node.number()).collect();
-    let groups = match plug_ins::drivers().verify_with(&config, &machine.offline(&config)) {
+    let groups = match plug_ins::drivers().verify(&config, Some(&machine.offline(&config))) {
         Ok(groups) => groups,
         Err(error) => {
             // The directory may be sound, but hold an application's own state machine.

@@ -38,19 +38,16 @@ fn operator_lists_the_effects_and_drops_one() {
     }
 }
 
-/// `QUORATE_TEST_OLD_BINARY` names the `bank_v2` of release 0.1.2 or later, or this one stands in.
+/// `QUORATE_TEST_OLD_BINARY` names the `bank_v2` of the last release, or this one stands in.
 #[test]
 fn waiting_effects_keep_their_ids_through_an_upgrade_with_a_rollback() {
     let new = example("bank_v2");
     let old = std::env::var_os("QUORATE_TEST_OLD_BINARY").map_or_else(|| new.clone(), Into::into);
     let cluster = Cluster::in_place(TestDir::of_example("bank_v2"), 3, "raft", &[]);
     let cluster = cluster.with_patient_client();
-    let serve = |node, program, protocol_max: u8| {
-        let mut serve = cluster.serve_through(cluster.place.bare_of(program), node);
-        serve.env("QUORATE_NODE_PROTOCOL_MAX", protocol_max.to_string());
-        Process::spawn(serve)
-    };
-    let mut nodes = [1, 2, 3].map(|node| serve(node, &old, 5));
+    let serve =
+        |node, program| Process::spawn(cluster.serve_through(cluster.place.bare_of(program), node));
+    let mut nodes = [1, 2, 3].map(|node| serve(node, &old));
     nodes.iter_mut().for_each(|node| drop(node.wait_for("is ready")));
 
     // Once the runner has stopped, the test gets its lock, so that the effects wait.
@@ -59,21 +56,21 @@ fn waiting_effects_keep_their_ids_through_an_upgrade_with_a_rollback() {
     let (locks, home) = (client.locks().clone(), ShardKey::new("quorate", "effects").unwrap());
     let options = LockOptions::default().ttl(PATIENCE).wait(PATIENCE).priority(1);
     let guard = runtime.spawn(async move { locks.acquire(&home, "bank", options).await.unwrap() });
-    let mut replace = |node: u64, program, protocol_max| {
+    let mut replace = |node: u64, program| {
         let process = &mut nodes[node as usize - 1];
         process.signal(rustix::process::Signal::TERM);
         assert!(!process.says("panicked"));
-        logs += &std::mem::replace(process, serve(node, program, protocol_max)).end().1;
+        logs += &std::mem::replace(process, serve(node, program)).end().1;
         process.wait_for("is ready");
     };
-    (1..=3).cycle().take_while(|_| !guard.is_finished()).for_each(|node| replace(node, &old, 5));
+    (1..=3).cycle().take_while(|_| !guard.is_finished()).for_each(|node| replace(node, &old));
 
     let waiting = || ids(&cluster.ok(&Vec::from_iter(LIST.split(' '))).out);
-    let steps = [(1, &new, 5), (1, &old, 5), (1, &new, 6), (2, &new, 6), (3, &new, 6)];
+    let steps = [(1, &new), (1, &old), (1, &new), (2, &new), (3, &new)];
     let mut listed = Vec::new();
-    for (node, program, protocol_max) in steps {
+    for (node, program) in steps {
         cluster.ok(&["transfer", "mint", "ann", "1"]);
-        replace(node, program, protocol_max);
+        replace(node, program);
         let before = std::mem::replace(&mut listed, waiting());
         assert_eq!(listed[..listed.len() - 1], before);
     }

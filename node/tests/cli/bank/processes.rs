@@ -204,28 +204,3 @@ fn copy_of_older_data_holds_the_effects_of_a_later_type_in_a_later_group() {
     assert_eq!(cluster.ok(&["type", "release-effects"]).out, "released the effects\n");
     node.wait_for("ann has received 7");
 }
-
-#[test]
-fn new_version_waits_while_protocol_max_keeps_the_rollback_possible() {
-    let cluster = cluster(3, "raft");
-    let serve = |program, protocol_max: &str| {
-        let start = |node| {
-            let mut serve = cluster.serve_through(cluster.place.bare_of(example(program)), node);
-            serve.env("QUORATE_NODE_PROTOCOL_MAX", protocol_max);
-            Process::spawn(serve)
-        };
-        let mut nodes = [1, 2, 3].map(start);
-        nodes.iter_mut().for_each(|node| drop(node.wait_for("is ready")));
-        nodes
-    };
-    for (balance, program) in [(1, "bank"), (2, "bank_v2"), (3, "bank"), (4, "bank_v2")] {
-        let mut nodes = serve(program, "4");
-        if program == "bank_v2" {
-            nodes[0].wait_for("unset node.protocol_max");
-        }
-        assert_eq!(cluster.ok(&["transfer", "mint", "ann", "1"]).out, ann_has(balance));
-    }
-    // The idle group gets there without a command.
-    let _nodes = serve("bank_v2", "5");
-    wait_until(|| cluster.run(&["type", "list"]).out.contains("\tversion 2\t"));
-}

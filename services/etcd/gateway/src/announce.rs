@@ -71,13 +71,11 @@ pub(crate) async fn run(shared: Weak<Shared>, url: String) {
     while let Some(tenant) = shared.upgrade().as_ref().and_then(key_space) {
         let status = tenant.kv.session().replicator().status();
         let groups = status.groups.iter().filter(|it| it.members.len() + it.learners.len() > 1);
-        let situation = Vec::from_iter(groups.map(|it| (it.protocol, it.members.clone())));
+        let situation = Vec::from_iter(groups.map(|it| it.members.clone()));
         if !situation.is_empty() && pace.is_due(situation) {
             match store(&tenant, status.node, &url).await {
-                // A validator cannot write under access rules, nor any node before protocol 4.
-                Err(it)
-                    if matches!(it.code(), Code::PermissionDenied | Code::FailedPrecondition) =>
-                {
+                // A validator cannot write under access rules.
+                Err(it) if it.code() == Code::PermissionDenied => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!("the etcd API cannot {TASK}: {}", it.message());
                     }
@@ -94,13 +92,12 @@ pub(crate) async fn run(shared: Weak<Shared>, url: String) {
     }
 }
 
-/// The protocol version and the voters of each group.
-type Situation = Vec<(Option<u8>, Vec<NodeId>)>;
+/// The voters of each group.
+type Situation = Vec<Vec<NodeId>>;
 
 /// Spaces out the attempts to announce the URL after a refusal, because each one writes to the log.
 ///
-/// The pauses double, but the attempts never stop: after a change, the members take some time to
-/// agree on a protocol version.
+/// The pauses double, but the attempts never stop, because the access rules may change.
 #[derive(Default)]
 struct Pace {
     situation: Situation,
@@ -131,7 +128,7 @@ mod tests {
 
     #[test]
     fn refused_announcement_is_repeated_ever_less_often_until_the_members_change() {
-        let (mut pace, voter) = (Pace::default(), |id| vec![(Some(1), vec![NodeId::new(id)])]);
+        let (mut pace, voter) = (Pace::default(), |id| vec![vec![NodeId::new(id)]]);
         let due = Vec::from_iter((1..=20).filter(|_| pace.is_due(voter(1))));
         assert_eq!(due, [1, 2, 4, 8, 16]);
         assert!(pace.is_due(voter(2)));

@@ -64,7 +64,7 @@ pub struct Importer<R> {
 ///
 /// The key space is in use, or the cluster fails.
 pub async fn abort(kv: Kv, shard: ShardKey, within: Duration) -> Result<(), ImportError> {
-    Target::open(kv, shard, within).await?.begin().await?.abort().await
+    Target::open(kv, shard, within)?.begin().await?.abort().await
 }
 
 impl<R: FnMut(Progress)> Importer<R> {
@@ -82,7 +82,7 @@ impl<R: FnMut(Progress)> Importer<R> {
         report: R,
     ) -> Result<Self, ImportError> {
         let mut source = Source::connect(options, within).await?;
-        let target = Target::open(kv, shard, within).await?;
+        let target = Target::open(kv, shard, within)?;
         if target.has_unfinished_import().await? {
             origin::check(&mut source, &target).await?;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate::shard::access::READ_REVOCATIONS;
-use quorate::shard::kv::{Kv, KvReadError, ReadOptions};
+use quorate::shard::kv::{Kv, ReadOptions};
 use quorate::{LifeCycle, ShardKey, Stage};
 use quorate_http::Guard;
 use tokio::sync::watch;
@@ -25,8 +25,7 @@ pub(crate) fn follow(kv: Kv, name: String) -> Guard {
             let (asked, options) = ((&name, known), ReadOptions::default().within(POLL_TIMEOUT));
             let answer =
                 kv.ask::<(u64, Vec<String>)>(&shard, READ_REVOCATIONS, &asked, options).await;
-            // Nodes of an earlier release refuse this query, which must not stop the gateway.
-            let may_serve = matches!(answer, Ok(_) | Err(KvReadError::Refused(_)));
+            let may_serve = answer.is_ok();
             match answer {
                 Ok((version, _)) if version == known => has_warned = false,
                 Ok((version, revoked)) => {

@@ -82,7 +82,6 @@ pub(crate) struct Tenant {
     /// Whether a write of the principal has succeeded.
     pub(crate) has_written: AtomicBool,
     header: Header,
-    has_protocol: AtomicBool,
     /// Whether a read has succeeded. The node has then caught up with this key space.
     has_read: AtomicBool,
 }
@@ -103,9 +102,9 @@ impl Tenant {
             // A move or a driver switch lowers the real term, which Patroni takes for a stale node.
             raft_term: 1,
         };
-        let (has_written, has_protocol, has_read) = Default::default();
+        let (has_written, has_read) = Default::default();
         let account = authorizer.as_ref().map(|it| Arc::clone(it.account())).unwrap_or_default();
-        Self { shared, kv, shard, authorizer, account, has_written, header, has_protocol, has_read }
+        Self { shared, kv, shard, authorizer, account, has_written, header, has_read }
     }
 
     pub(crate) fn header(&self, revision: i64) -> Option<Header> {
@@ -128,9 +127,6 @@ impl Tenant {
         kind: u16,
         body: &impl Serialize,
     ) -> Result<(i64, T), Status> {
-        if !self.has_protocol.load(Relaxed) {
-            Box::pin(self.check_protocol()).await?;
-        }
         let (began, mut left) = (Instant::now(), WITHIN);
         loop {
             match self.kv.call(&self.shard, kind, body, left).await {
@@ -146,22 +142,6 @@ impl Tenant {
                 }
             }
         }
-    }
-
-    /// A member of an older release would stop at the first operation.
-    async fn check_protocol(&self) -> Result<(), Status> {
-        // Without a readable version, `supports_protocol` leaves the decision to the write.
-        self.summary(false).await?;
-        let supported = self.kv.supports_protocol(&self.shard, protocol::FROM_PROTOCOL, WITHIN);
-        if !supported.await.map_err(|error| errors::of_write(KvError::Session(error)))? {
-            return Err(Status::failed_precondition(format!(
-                "quorate: the etcd API needs protocol version {}; start and upgrade all nodes, and \
-                 remove node.protocol_max",
-                protocol::FROM_PROTOCOL
-            )));
-        }
-        self.has_protocol.store(true, Relaxed);
-        Ok(())
     }
 
     /// Sends a query, and returns the revision and its result.

@@ -5,8 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::range::KeyValue;
 
-/// Executes `(run: u64, Import)`, and returns whether that is complete. It needs
-/// [protocol version 5](super::PROTOCOL_5).
+/// Executes `(run: u64, Import)`, and returns whether that is complete.
 pub const IMPORT: u16 = 247;
 
 /// Query: returns the first [`Page`](super::Page) of the imported keys, from the given bytes on.

@@ -6,9 +6,10 @@ use quorate_replicator::{LogTime, planted};
 use quorate_shard::{Refusal, ShardContext, Update, envelope};
 
 use crate::extension::counters;
+use crate::legacy;
 use crate::limits::{LEASE_CLAIMS_MAX, WAITERS_MAX};
 use crate::protocol::{Acquired, OTHER_LEASE};
-use crate::row::{self, CLAIMS, DETAILS_FROM_PROTOCOL, Details, Held, LOCKS, QUEUE, Waiting};
+use crate::row::{self, CLAIMS, Details, Held, LOCKS, QUEUE, Waiting};
 
 /// Returns the row of a lock, and its deadline.
 pub(super) fn row_of<'a>(
@@ -129,7 +130,7 @@ fn grant(
     let Waiting { holder, metadata, .. } = to;
     let token = context.revision();
     planted!(TokenRepeated, token = context.revision_reached());
-    let has_details = to.details.is_some() || context.protocol() >= DETAILS_FROM_PROTOCOL;
+    let has_details = to.details.is_some() || !legacy::lacks_details(context.protocol());
     let details = has_details.then(|| Details::new(context.log_time(), to.lease()));
     let held = row::encode(&Held { token, holder, metadata, details });
     context.put(LOCKS, name.as_bytes(), Some(expires), &[&held])?;

@@ -7,11 +7,10 @@ use std::collections::HashMap;
 
 use quorate_replicator::{Bytes, Pair};
 
+use crate::legacy;
+
 /// The key of the record with the checksum. It is stored, and must not change.
 const KEY: &[u8] = b"c";
-
-/// Programs without this protocol version do not know the record.
-const FROM_PROTOCOL: u8 = 6;
 
 /// The sum of the CRC-32s of all records, so that a commit hashes only those that it changes.
 #[derive(Debug, Default)]
@@ -36,7 +35,7 @@ impl Checksum {
     }
 
     pub(super) const fn follow(&mut self, protocol: u8) {
-        self.is_stored |= protocol >= FROM_PROTOCOL;
+        self.is_stored |= !legacy::lacks_checksum(protocol);
     }
 
     /// Forgets all records, because a snapshot replaces them.

@@ -22,7 +22,7 @@ use super::contract::Database;
 use super::outline::Outline;
 use super::queries::Queries;
 use super::wire::{WITH_POSITION, body, payload};
-use crate::adapter::Adapter;
+use crate::adapter::adapt_unresolved;
 use crate::commands::{Commands, cursor_after};
 use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
 use crate::since::ActiveVersion;
@@ -118,7 +118,6 @@ impl<D: Database> Handle<D> {
             return decode(&keyed.propose_as(command, &payload::<D>).await?).map_err(reply_lost);
         }
         let mut retries = Retries::new(within);
-        let mut adapter = self.adapter(ReadOptions::default().within(within))?;
         loop {
             let attempt = kv.session().begin(&self.namespace, payload::<D>(command.bytes()), None);
             let error = match self.submit(attempt, within).await {
@@ -132,7 +131,7 @@ impl<D: Database> Handle<D> {
             else {
                 return Err(error);
             };
-            if adapter.adapt(&mut command, reason).await {
+            if command.omit_lacking_field(reason) {
                 continue;
             }
             if !is_not_active(reason) {
@@ -161,14 +160,13 @@ impl<D: Database> Handle<D> {
 
     async fn submit(&self, mut attempt: Attempt, mut within: Duration) -> Result<D::Reply, Error> {
         let mut retries = Retries::new(within);
-        let mut adapter = self.adapter(ReadOptions::default().within(within))?;
         let commit = loop {
             let error = match self.link()?.kv.session().resume(attempt.clone(), within).await {
                 Ok(commit) => break commit,
                 Err(error) => error,
             };
             let codec = Codec::of::<D::Command>();
-            match adapter.adapt_unresolved(&error, codec, body::<D>, payload::<D>).await {
+            match adapt_unresolved(&error, codec, body::<D>, payload::<D>) {
                 Some(adapted) => attempt = adapted,
                 None if error.is_transient() => {}
                 None => return Err(with_size_hint(error).into()),
@@ -218,13 +216,13 @@ impl<D: Database> Handle<D> {
     }
 
     async fn ask(&self, prefix: &[u8], mut query: Request) -> Result<Bytes, Error> {
-        let (queries, mut adapter) = (&self.link()?.queries, self.adapter(self.options)?);
+        let queries = &self.link()?.queries;
         loop {
             let bytes = Bytes::from([prefix, &payload::<D>(query.bytes())].concat());
             let ask = |options| queries.ask(&self.namespace, bytes.clone(), options);
             return match retry_read(self.options, ask).await? {
                 Answer::Encoded(answer) => Ok(answer),
-                Answer::Invalid(problem) if adapter.adapt(&mut query, &problem).await => continue,
+                Answer::Invalid(problem) if query.omit_lacking_field(&problem) => continue,
                 Answer::Invalid(problem) => Err(Error::new(ErrorKind::Invalid, problem)),
                 Answer::Failed(problem) => Err(match FrozenText::parse(&problem) {
                     Some(FrozenText::TooSlow) => Error::new(ErrorKind::Unavailable, problem),
@@ -265,10 +263,6 @@ impl<D: Database> Handle<D> {
         let replicator = &**self.link()?.kv.session().replicator();
         let commands = Commands::start(replicator, scope, from, |it| body::<D>(operation_of(it)));
         Ok(commands.await?.warning(Codec::of::<D::Command>()))
-    }
-
-    fn adapter(&self, options: ReadOptions) -> Result<Adapter<'_>, Error> {
-        Ok(Adapter::new(&self.link()?.kv, &self.namespace, options, 1))
     }
 
     fn link(&self) -> Result<&Link, Error> {

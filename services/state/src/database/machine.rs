@@ -137,8 +137,8 @@ impl<D: Database> StateMachine for Machine<D> {
         self.guards.guards.validate(frame)
     }
 
-    fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
-        self.guards.guards.admits(frame, protocol)
+    fn admits(&self, frame: &Frame, _protocol: u8) -> Result<(), String> {
+        self.guards.guards.admits(frame)
     }
 
     fn application(&mut self) -> Option<&mut dyn Application> {

@@ -89,7 +89,7 @@ impl Election {
         let kind = error.kind();
         match kind {
             ErrorKind::Closed => return Err(error),
-            ErrorKind::Invalid if !self.may_become_valid().await => return Err(error),
+            ErrorKind::Invalid if !self.may_become_valid() => return Err(error),
             // A denial is permanent only for a remote client. A validator must go on serving when
             // access rules end its right to write.
             ErrorKind::Denied if self.kv.reads().applied().is_none() => return Err(error),
@@ -111,12 +111,7 @@ impl Election {
     }
 
     /// Returns whether a refusal may end with the upgrade of other nodes.
-    async fn may_become_valid(&self) -> bool {
-        let supported =
-            self.kv.supports_protocol(&self.home, wire::MARKED_FROM_PROTOCOL, TTL).await;
-        if !matches!(supported, Ok(true)) {
-            return true;
-        }
+    fn may_become_valid(&self) -> bool {
         let status = self.kv.session().replicator().status();
         let may_meet_other_nodes = self.kv.reads().applied().is_none()
             && status.groups.first().is_some_and(|group| group.members.len() > 1);

@@ -50,7 +50,7 @@ where
 /// A handler that reports back to the value of `T` with a command.
 ///
 /// The group applies the command once, together with the removal of its effect, and also when the
-/// outbox is full. Nobody gets its reply. This needs protocol version 6.
+/// outbox is full. Nobody gets its reply.
 pub struct WithCommand<T: Emits>(Box<dyn Fn(Effect<T::Effect>) -> Running + Send + Sync>);
 
 impl<T: Emits> WithCommand<T> {

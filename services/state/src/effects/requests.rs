@@ -63,10 +63,6 @@ impl Untyped {
     /// Removes one effect without running it. Returns whether it was in the outbox.
     pub async fn drop_effect(&self, id: EffectId) -> Result<bool, Error> {
         self.check_type().await?;
-        // Every protocol version with effects can remove the oldest.
-        if self.effects(None).await?.first().is_some_and(|(first, _)| *first == id) {
-            return Ok(self.remove_effects(id).await? > 0);
-        }
         self.call(wire::DROP_EFFECT, &(&*self.name, id)).await
     }
 

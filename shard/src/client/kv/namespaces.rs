@@ -13,7 +13,6 @@ use crate::extension::rules;
 use crate::group::removal;
 use crate::group::{group_query, state_limit};
 use crate::kv::{KvError, NamespacePage, OrgPage, PinnedKv, Scan};
-use crate::store::jumps::JUMPS_FROM_PROTOCOL;
 
 impl Kv {
     /// Lists the organisations that have a namespace and follow `after`, in byte order.
@@ -203,8 +202,7 @@ impl Kv {
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get). An older node refuses with
-    /// [`Refusal::UnknownKind`](crate::Refusal::UnknownKind).
+    /// As [`get`](Self::get).
     ///
     /// # Cancel safety
     ///
@@ -250,9 +248,6 @@ impl Kv {
         shard: &ShardKey,
         within: Duration,
     ) -> Result<bool, KvError> {
-        if !self.supports_protocol(shard, JUMPS_FROM_PROTOCOL, within).await? {
-            return Err(KvError::Refused(removal::too_old()));
-        }
         Ok(self.call(shard, removal::KIND, &(), within).await?.answer)
     }
 

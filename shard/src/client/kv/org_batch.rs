@@ -1,7 +1,6 @@
 //! Reads of all organisations, many of them in one call.
 //!
-//! A batch holds the first page of each of several organisations. The request travels as a query,
-//! which an older node refuses. The client then collects the same batch with a call for each page.
+//! A batch holds the first page of each of several organisations. The request travels as a query.
 
 use std::time::{Duration, Instant};
 
@@ -68,14 +67,7 @@ pub(super) async fn request<P: FirstPage>(
 ) -> Result<Batch<P>, KvReadError> {
     let any = ShardKey::new(SYSTEM_ORG, "orgs").expect("both names are valid");
     let query = envelope::encode_op(P::KIND, &(after,));
-    let answer = reads.query(&any, query, ReadOptions::default().within(within)).await;
-    match answer.and_then(|answer| read_query_answer(&answer)) {
-        // An older node does not know the query, or demands a right to its namespace.
-        Err(KvReadError::Refused(_)) => {
-            collect(reads, after, Consistency::Linearizable, within, within).await
-        }
-        batch => batch,
-    }
+    read_query_answer(&reads.query(&any, query, ReadOptions::default().within(within)).await?)
 }
 
 async fn answer<P: FirstPage>(
@@ -84,29 +76,28 @@ async fn answer<P: FirstPage>(
     within: Duration,
 ) -> Result<Bytes, KvReadError> {
     let (after,): (Option<&str>,) = envelope::decode_body(body).map_err(KvReadError::Refused)?;
-    // The barrier for the names also covers the pages, which come from the same node.
-    let batch = collect::<P>(reads, after, Consistency::Local, within, NODE_TIME_MAX).await?;
+    let batch = collect::<P>(reads, after, within).await?;
     let mut answer = Vec::new();
     envelope::begin_answer(&mut answer);
     envelope::write_body(&mut answer, &batch);
     Ok(answer.into())
 }
 
-/// Reads pages with the consistency `of_pages` until the batch is full, or `time_max` has passed.
+/// Reads pages until the batch is full, or has taken its time.
 async fn collect<P: FirstPage>(
     reads: &dyn Reads,
     after: Option<&str>,
-    of_pages: Consistency,
     within: Duration,
-    time_max: Duration,
 ) -> Result<Batch<P>, KvReadError> {
     let options = OrgReadOptions::default().within(within);
     let orgs = reads.orgs(after, ORGS_MAX, options.clone()).await?;
     let (mut batch, mut bytes, begun) = (Vec::new(), 0, Instant::now());
     for org in orgs {
-        let page = P::read(reads, &org, options.clone().consistency(of_pages)).await?;
+        // The barrier for the names also covers the pages, which come from the same node.
+        let page = P::read(reads, &org, options.clone().consistency(Consistency::Local)).await?;
         bytes += page.bytes();
-        let is_last = page.has_next() || bytes >= PAGE_BYTES_MAX || begun.elapsed() >= time_max;
+        let is_last =
+            page.has_next() || bytes >= PAGE_BYTES_MAX || begun.elapsed() >= NODE_TIME_MAX;
         batch.push((org, page));
         if is_last {
             break;

@@ -14,9 +14,6 @@ use crate::envelope::header;
 /// The kind of the operation, and the code of its refusals. It must not change.
 pub(crate) const KIND: u16 = 115;
 
-/// The first protocol version with idempotency keys.
-pub(crate) const KEYS_FROM_PROTOCOL: u8 = 4;
-
 /// An operation with the key of its request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keyed<'a> {

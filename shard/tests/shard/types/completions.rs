@@ -11,7 +11,7 @@ use quorate_shard::{Refusal, ShardsBuilder};
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes as ByteString;
 
-use super::{active, builder, frame, here};
+use super::{active, builder, here};
 use crate::support::Harness;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -101,9 +101,6 @@ fn both_operations_begin_with_protocol_version_6() {
     let ids = waiting(&node);
     node.protocol = 5;
     for it in [completion(ids[0], 0, ""), encode_op(wire::DROP_EFFECT, &(Mailer::NAME, ids[0]))] {
-        let admitted =
-            [5, 6].map(|protocol| node.machine.admits(&frame(it.clone()), protocol).is_ok());
-        assert_eq!(admitted, [false, true]);
         assert!(matches!(open_answer(&node.op(&here(), it)), Ok(Err(Refusal::UnknownKind { .. }))));
     }
     assert_eq!(waiting(&node), ids);

@@ -150,7 +150,12 @@ impl ByzantineEngine {
         match DecodedBatch::decode(bytes) {
             Ok(DecodedBatch { head, frames }) => {
                 let head = BatchHead { log_time: stamp, ..head };
-                Body::Frames(BatchEncoder::default().encode(&head, frames.iter()))
+                Body::Frames(BatchEncoder::default().encode(
+                    ProtocolVersion::NEWEST,
+                    &head,
+                    None,
+                    frames.iter(),
+                ))
             }
             Err(_) => batch,
         }
@@ -185,7 +190,12 @@ impl ByzantineEngine {
                 frame.id.serial = serial.wrapping_add(1 << 20);
             }
         }
-        Some(Body::Frames(BatchEncoder::default().encode(&head, frames.iter())))
+        Some(Body::Frames(BatchEncoder::default().encode(
+            ProtocolVersion::NEWEST,
+            &head,
+            None,
+            frames.iter(),
+        )))
     }
 
     /// Returns decoys to send just before `message`. After two proposals in a round, the Tendermint
@@ -402,7 +412,7 @@ fn encode_non_canonical(batch: &Bytes) -> Bytes {
 fn raised(batch: &Bytes) -> Option<Body> {
     let DecodedBatch { head, frames } = DecodedBatch::decode(batch).ok()?;
     let newest = ProtocolVersion::NEWEST;
-    Some(Body::Frames(BatchEncoder::default().encode_as(newest, &head, frames.iter())))
+    Some(Body::Frames(BatchEncoder::default().encode(newest, &head, None, frames.iter())))
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -512,10 +522,6 @@ impl Engine for ByzantineEngine {
 
     fn doubts_log_time(&self) -> bool {
         self.engine.doubts_log_time()
-    }
-
-    fn trusts_majority(&self) -> bool {
-        self.engine.trusts_majority()
     }
 
     fn membership(&self) -> quorate_replicator::Membership {

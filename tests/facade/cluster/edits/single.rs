@@ -81,8 +81,9 @@ async fn other_reply_opens_after_a_close_and_is_no_damage() {
         let node = data.open::<Edited<1>>().await;
         assert_eq!((addresses::<1>(&node).await, node.status().groups[0].log_first), (3, 1));
         node.close().await.unwrap();
-        let is_outdated = [machine::<Users>, machine::<Edited<1>>]
-            .map(|it| builtin::verify_with(&data.0, &it).unwrap()[0].outdated_log.is_some());
+        let is_outdated = [machine::<Users>, machine::<Edited<1>>].map(|it| {
+            builtin::drivers().verify(&data.0, Some(&it)).unwrap()[0].outdated_log.is_some()
+        });
         assert_eq!(is_outdated, [false, true], "{driver}");
     }
 }
@@ -398,7 +399,7 @@ async fn switch_and_recovery_lose_a_field_only_with_a_consent() {
         let (mut data, mut options) = (Data::new("raft", true).await, SwitchOptions::default());
         (options.from_this_replica, options.allow_same_driver) = (recovers, true);
         let switch = |data: &Data| {
-            builtin::switch_with(&data.0, "raft", &options, &machine::<Users<Renamed>>)
+            builtin::drivers().switch(&data.0, "raft", &options, Some(&machine::<Users<Renamed>>))
         };
         let refusal = switch(&data).unwrap_err().to_string();
         assert!(refusal.contains("`all.*.mail`"), "{refusal}");
@@ -442,8 +443,9 @@ async fn renamed_field_of_a_command_is_refused_only_if_an_old_command_is_replaye
 async fn recovery_without_a_consent_refuses_other_outcomes() {
     let (data, mut options) = (Data::new("raft", false).await, SwitchOptions::default());
     (options.from_this_replica, options.allow_same_driver) = (true, true);
-    let refusal =
-        builtin::switch_with(&data.0, "raft", &options, &machine::<Edited<1>>).unwrap_err();
+    let refusal = builtin::drivers()
+        .switch(&data.0, "raft", &options, Some(&machine::<Edited<1>>))
+        .unwrap_err();
     assert!(refusal.to_string().contains("--accept-other-outcomes g0/"), "{refusal}");
     assert_eq!(data.open::<Users>().await.status().groups[0].timeline, Timeline::FIRST);
 }

@@ -8,14 +8,15 @@ use quorate::testing::Cluster;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::{Command, Jobs, MINUTE, await_reports, jobs, nodes, reporting, run, start, tenant};
+use super::{
+    Command, Jobs, MINUTE, Unreported, await_reports, jobs, nodes, reporting, run, start, tenant,
+};
 use crate::cluster::route::Route;
 
 /// Returns two clusters. The first one refuses the commands of handlers.
 async fn clusters() -> [Cluster; 2] {
-    let builder = || Cluster::builder("raft", 1).register::<Jobs>();
-    let older = builder().configure(|config| config.node.protocol_max = 5);
-    [start(older).await, start(builder()).await]
+    let builder = || Cluster::builder("raft", 1);
+    [start(builder().register::<Unreported>()).await, start(builder().register::<Jobs>()).await]
 }
 
 #[tokio::test(start_paused = true)]

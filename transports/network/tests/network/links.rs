@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use quorate_replicator::{Bytes, Channel, NodeId, Transport};
-use quorate_transport_quic::{
+use quorate_transport_network::{
     ClientLink, ClientName, Clients, Lane, LaneReceiver, LaneSender, Limits,
 };
 use tokio::sync::mpsc;

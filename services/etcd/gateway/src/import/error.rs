@@ -54,11 +54,6 @@ pub enum ImportError {
     #[error("the value of {} has more than {limit} bytes; shorten it", key.escape_ascii())]
     ValueTooLong { key: Bytes, limit: usize },
     #[error(
-        "an import needs protocol version 5; start and upgrade all nodes, and remove \
-         node.protocol_max"
-    )]
-    Protocol,
-    #[error(
         "the key space has been written to, or its import has finished; unless an earlier \
          `--finish` has succeeded, choose another namespace"
     )]
@@ -84,7 +79,6 @@ impl ImportError {
             Self::StillWritten { .. }
             | Self::StillGranted { .. }
             | Self::OtherSource { .. }
-            | Self::Protocol
             | Self::InUse
             | Self::Superseded => ErrorKind::Conflict,
             Self::Differs { .. } | Self::Random(_) => ErrorKind::Fault,

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quorate::access::DenialKind;
 use quorate::etcd::limits::KEY_BYTES_MAX;
 use quorate::etcd::protocol::import::{IMPORT, IMPORTED, ITEMS_MAX, Import};
-use quorate::etcd::protocol::{KeyValue, PROTOCOL_5, Page, STAGE};
-use quorate::kv::{KvError, ReadOptions};
+use quorate::etcd::protocol::{KeyValue, Page, STAGE};
+use quorate::kv::ReadOptions;
 use quorate::shard::envelope::Bounded;
 use quorate::{Kv, ShardKey};
 use serde::Serialize;
@@ -41,16 +41,7 @@ pub(super) struct Keys {
 }
 
 impl Target {
-    pub(super) async fn open(
-        kv: Kv,
-        shard: ShardKey,
-        within: Duration,
-    ) -> Result<Self, ImportError> {
-        // Without a readable version, `supports_protocol` would leave the decision to the write.
-        kv.log_time(&shard, ReadOptions::default().within(within)).await?;
-        if !kv.supports_protocol(&shard, PROTOCOL_5, within).await.map_err(KvError::Session)? {
-            return Err(ImportError::Protocol);
-        }
+    pub(super) fn open(kv: Kv, shard: ShardKey, within: Duration) -> Result<Self, ImportError> {
         let run = getrandom::u64().map_err(ImportError::Random)?;
         Ok(Self { kv, shard, within, run, pending: Vec::new(), bytes: 0 })
     }

@@ -61,10 +61,19 @@ async fn node_that_is_cut_off_ends_the_streams_that_require_a_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn first_call_that_requires_a_leader_fails_before_it_writes() {
     let hub = MemoryHub::new(1);
-    let ((one, cut_off), _two, _three) =
+    let ((one, cut_off), (_two, second), _three) =
         tokio::join!(member(&hub, 1, None), member(&hub, 2, None), member(&hub, 3, None));
     until_async("a put", PATIENCE, || async { cut_off.put("a", "1").await.is_ok() }, |it| *it)
         .await;
+    // The gateway writes its URL in the background, which would be a frame in flight, too.
+    let is_announced = || async {
+        let list = second.call::<MemberList>("Cluster/MemberList", Empty {}).await;
+        let members = list.unwrap_or_default().members;
+        members.iter().any(|it| it.client_urls.iter().any(|url| url == one.server.url()))
+    };
+    until_async("the URL of n1", PATIENCE, is_announced, |it| *it).await;
+    let in_flight = || async { one.node.status().groups[0].in_flight };
+    until_async("no frame in flight", PATIENCE, in_flight, |it| *it == 0).await;
     hub.disconnect(NodeId::new(1));
     let leader = || async { one.node.status().groups[0].leader };
     until_async("no leader", PATIENCE, leader, Option::is_none).await;

@@ -114,11 +114,10 @@ async fn lease_is_renewed_described_and_revoked_with_its_keys() {
 }
 
 #[tokio::test]
-async fn reads_store_nothing_and_writes_wait_for_the_protocol_version() {
-    let (served, client) = Served::with(|config| config.node.protocol_max = 3).await;
+async fn reads_store_nothing() {
+    let (served, client) = Served::with(|_| {}).await;
     client.watch(watch_all(0)).await;
     assert_eq!(client.range(all()).await.unwrap().header.unwrap().revision, 1);
-    assert_fails(client.put("a", "1").await, Code::FailedPrecondition, "remove node.protocol_max");
     assert_eq!(served.node.shards().count(), 0);
 }
 

@@ -97,7 +97,10 @@ fn unsafe_or_useless_settings_are_refused() {
         ("etcd.client_names = ['a=b']", "needs etcd.client_authority_file"),
     ] {
         let config = quorate::Config::from_toml(settings);
-        let error = config.and_then(|it| quorate::builtin::check(&it)).unwrap_err().to_string();
+        let error = config
+            .and_then(|it| quorate::NodeBuilder::new(it.clone()).check())
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(problem), "{error}");
     }
 }

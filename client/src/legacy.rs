@@ -1,0 +1,22 @@
+//! The rules of the protocol versions before 6.
+
+use tokio::time::Instant;
+
+use crate::decoder::decode_all;
+use crate::link::Link;
+use crate::protocol::Request;
+
+/// Returns whether the node is alone with old data. Its history gets an id only with a write, which
+/// upgrades the data.
+pub(crate) async fn is_old_copy(link: &Link, deadline: Instant) -> bool {
+    let is_alone_with_data =
+        link.status().groups.first().is_some_and(|group| {
+            group.members.len() + group.learners.len() == 1 && group.applied > 0
+        });
+    if !is_alone_with_data || link.history_id.initialized() {
+        return false;
+    }
+    let answer = link.calls.ask(&Request::ProtocolVersions, deadline).await.ok();
+    let versions = answer.and_then(|answer| decode_all::<Vec<Option<u8>>>(&answer).ok());
+    matches!(versions.as_deref(), Some([Some(..6), ..]))
+}

@@ -1,0 +1,57 @@
+//! The rules of the protocol versions before 6, as functions of the version.
+//!
+//! This node proposes no such batch, but it replays them from logs and backups, and follows an older
+//! proposer until the group rises. Hashes depend on these rules, so they must not change.
+
+use quorate_driver_api::ProtocolVersion;
+
+/// The version of a group without batches, and of every batch of forwarded frames.
+pub(crate) const FIRST: ProtocolVersion = ProtocolVersion::V1;
+
+/// The history hash covers the outcomes in their long form.
+#[inline]
+pub(crate) fn hashes_in_full(protocol: ProtocolVersion) -> bool {
+    protocol < ProtocolVersion::V2
+}
+
+/// Replicated types exist, but a checkpoint may not mark their void frames.
+#[inline]
+pub(crate) fn may_lack_void_marks(protocol: ProtocolVersion) -> bool {
+    protocol == ProtocolVersion::V4
+}
+
+/// The members neither confirm the history hash by a majority, nor compare their checkpoints.
+#[inline]
+pub(crate) fn lacks_confirmation(protocol: ProtocolVersion) -> bool {
+    protocol < ProtocolVersion::V5
+}
+
+/// A step that panics stops the group, and cannot be skipped.
+#[inline]
+pub(crate) fn lacks_skips(protocol: ProtocolVersion) -> bool {
+    protocol < ProtocolVersion::V5
+}
+
+/// The state does not record the id of its history.
+#[inline]
+pub(crate) fn lacks_history_id(protocol: ProtocolVersion) -> bool {
+    protocol < ProtocolVersion::V6
+}
+
+/// A member may forward requests without a tag.
+#[inline]
+pub(crate) fn lacks_request_tags(protocol: ProtocolVersion) -> bool {
+    protocol < ProtocolVersion::V6
+}
+
+/// A database has no checksum of its records.
+#[inline]
+pub(crate) fn lacks_database_checksum(protocol: ProtocolVersion) -> bool {
+    protocol < ProtocolVersion::V6
+}
+
+/// A signed frame that opens a session may be valid for the whole idle timeout.
+#[inline]
+pub(crate) fn has_long_signed_opens(protocol: ProtocolVersion) -> bool {
+    protocol < ProtocolVersion::V6
+}

@@ -1,0 +1,130 @@
+//! Keeps a node from proposing while a member could not read its batches.
+//!
+//! A node proposes no version below its oldest. In a group that is still below that, its first batch
+//! would stop every member with an older program. Such a node is *held*: it follows and votes, but
+//! takes no frames, offers no batches, and passes the leadership to the older member.
+//!
+//! A member that this process has never met does not hold it, or a dead one would stop the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use quorate_driver_api::{Now, ProtocolVersion};
+use quorate_replicator::NodeId;
+
+/// How often a held leader tries to pass the leadership on.
+const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Why a node is held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// A member has announced that it supports no more than this version.
+    Old(NodeId, u8),
+    /// A member is connected, and has announced nothing. The oldest programs never do.
+    Silent(NodeId),
+    /// This is an added group, and the first group is held.
+    FirstGroup,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let needed = ProtocolVersion::OLDEST_PROPOSED;
+        write!(f, "this node takes no writes until all members support protocol version {needed}")?;
+        let node = match self {
+            Self::Old(node, version) => write!(f, ", but {node} has {version}").map(|()| node)?,
+            Self::Silent(node) => write!(f, ", but {node} has announced none").map(|()| node)?,
+            Self::FirstGroup => return write!(f, "; the status names the member to upgrade"),
+        };
+        write!(
+            f,
+            "; upgrade {node} and unset its node.protocol_max, or stop it for good and restart \
+             this node"
+        )
+    }
+}
+
+/// What a hold needs to know about the group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Group {
+    pub(super) has_batches: bool,
+    pub(super) may_members_lie: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Hold {
+    oldest: ProtocolVersion,
+    /// The peers that are connected or too old, with the support that each has announced last.
+    peers: BTreeMap<NodeId, Option<u8>>,
+    pub(super) cause: Option<Cause>,
+    hand_over_at: Option<Now>,
+}
+
+impl Hold {
+    pub(super) const fn new(oldest: ProtocolVersion) -> Self {
+        Self { oldest, peers: BTreeMap::new(), cause: None, hand_over_at: None }
+    }
+
+    #[inline]
+    pub(crate) const fn cause(&self) -> Option<Cause> {
+        self.cause
+    }
+
+    /// Returns whether [`successors`](Self::successors) has anything to do.
+    #[inline]
+    pub(crate) const fn is_active(&self) -> bool {
+        self.cause.is_some() || self.hand_over_at.is_some()
+    }
+
+    pub(super) fn announced(&mut self, node: NodeId, supported: u8) {
+        self.peers.insert(node, Some(supported));
+    }
+
+    pub(super) fn peer_up(&mut self, node: NodeId) {
+        self.peers.entry(node).or_default();
+    }
+
+    /// Remembers only an old member. Any other may return with an older program.
+    pub(super) fn peer_down(&mut self, node: NodeId) {
+        if !self.peers.get(&node).is_some_and(|it| self.is_old(*it)) {
+            self.peers.remove(&node);
+        }
+    }
+
+    fn is_old(&self, supported: Option<u8>) -> bool {
+        supported.is_some_and(|it| it < self.oldest.number())
+    }
+
+    /// Returns the members that hold this node in a group below its oldest version.
+    pub(super) fn causes(
+        &self,
+        members: BTreeSet<NodeId>,
+        group: Group,
+    ) -> impl Iterator<Item = Cause> {
+        // A liar must not keep a new cluster from starting, and founders need no wait.
+        let believes_peers = group.has_batches || !group.may_members_lie;
+        members.into_iter().filter_map(move |node| match *self.peers.get(&node)? {
+            it @ Some(version) => {
+                (believes_peers && self.is_old(it)).then_some(Cause::Old(node, version))
+            }
+            None => group.has_batches.then_some(Cause::Silent(node)),
+        })
+    }
+
+    /// Returns the members to which a held leader should now offer the leadership.
+    pub(crate) fn successors(&mut self, now: Now, leads: bool) -> Vec<NodeId> {
+        if !leads || self.cause.is_none() {
+            self.hand_over_at = None;
+        } else if self.hand_over_at.is_none_or(|at| at <= now) {
+            self.hand_over_at = Some(now + HAND_OVER_INTERVAL);
+            let old = self.peers.iter().filter(|(_, it)| it.is_none() || self.is_old(**it));
+            return old.map(|(node, _)| *node).collect();
+        }
+        Vec::new()
+    }
+
+    /// Returns when [`successors`](Self::successors) must be called again.
+    pub(super) const fn wake_at(&self) -> Option<Now> {
+        self.hand_over_at
+    }
+}
