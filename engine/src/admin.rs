@@ -8,9 +8,9 @@ use quorate_driver_api::{Admin, Input, Now};
 use quorate_replicator::{AdminError, MemberChange, NodeId, planted};
 
 use crate::calls::completion::{Completion, ResponderId};
-use crate::effects::Sent;
 use crate::peers::peer_set::MemberList;
 use crate::peers::request_tag::RequestTag;
+use crate::peers::sent::Sent;
 use crate::peers::wire::Packet;
 use joining::with_joining;
 use requests::{AdminRequests, INTERNAL_TICKET, Route};

@@ -1,5 +1,6 @@
 //! Takes checkpoints of the group state when [`Compaction`] schedules them.
 
+pub(crate) mod checkpoint_job;
 pub(crate) mod compaction;
 pub(crate) mod exports;
 pub(crate) mod local_metadata;
@@ -13,9 +14,9 @@ use quorate_replicator::AdminError;
 use quorate_storage::Index;
 
 use crate::calls::completion::{Completion, ResponderId};
+use crate::checkpoints::checkpoint_job::CheckpointJob;
 use crate::checkpoints::compaction::{Compaction, Extent, Running};
 use crate::checkpoints::exports::Exports;
-use crate::effects::CheckpointJob;
 use crate::state::{GroupState, StateCheckpoint};
 use crate::time::deadline::sooner;
 

@@ -11,8 +11,8 @@ use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::planted;
 use quorate_storage::{Body, Entry, Index, Seq};
 
-use crate::effects::Sent;
 use crate::peers::oversized::Oversized;
+use crate::peers::sent::Sent;
 use crate::peers::wire::Packet;
 use crate::time::timers::Timers;
 

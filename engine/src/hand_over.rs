@@ -21,7 +21,7 @@ use quorate_replicator::{LogTime, NodeId, OpenError, Position, Timeline};
 use quorate_storage::Record;
 use thiserror::Error;
 
-use crate::effects::CheckpointJob;
+use crate::checkpoints::checkpoint_job::CheckpointJob;
 use crate::panics::catch_panic;
 use crate::state::{GroupState, StateCheckpoint};
 

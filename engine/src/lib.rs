@@ -48,6 +48,7 @@ mod time;
 
 pub use backup::{BackupReader, Cut, MomentFilter, chunk_entries, chunk_pairs, entry_log_time};
 pub use calls::responders::{Answer, Responders};
+pub use checkpoints::checkpoint_job::CheckpointJob;
 pub use checkpoints::recovered::RecoveredCheckpoint;
 pub use checkpoints::space::{SpaceDemand, Urgency};
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
@@ -56,7 +57,7 @@ pub use core::HostCore;
 pub use database::{
     OpenDatabase, Stamp, holds_export, install_export, store_export, store_position,
 };
-pub use effects::{CheckpointJob, Effects, Fetch, FetchFor, Fetched, Sent};
+pub use effects::{Effects, Fetch, FetchFor, Fetched};
 pub use frames::content::PayloadHash;
 pub use frames::hashed_frame::HashedFrame;
 pub use frames::shared_links::SharedLinks;
@@ -72,6 +73,7 @@ pub use meter::TurnTimes;
 pub use panics::{catch_panic, panic_message};
 pub use peers::liveness::Liveness;
 pub use peers::peer_set::{MemberList, PeerSet};
+pub use peers::sent::Sent;
 pub use peers::wire::{Forward, Packet, PacketError, Refusal, Refused};
 pub use quorate_driver_api::{
     BatchEncoder, BatchError, BatchHead, DecodedBatch, HISTORY_ADVICE, HistoryHash,

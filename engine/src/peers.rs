@@ -6,5 +6,6 @@ pub(crate) mod liveness;
 pub(crate) mod oversized;
 pub(crate) mod peer_set;
 pub(crate) mod request_tag;
+pub(crate) mod sent;
 pub(crate) mod upgrade;
 pub(crate) mod wire;

@@ -5,4 +5,5 @@ pub(crate) mod group_query;
 pub(crate) mod occupancy;
 pub(crate) mod removal;
 pub(crate) mod state_limit;
+pub(crate) mod survey;
 pub(crate) mod world;

@@ -3,8 +3,6 @@
 //! No node proposes such a batch, but old logs and backups hold them. Their replies are hashed, so
 //! these rules must not change.
 
-use crate::kv::Op;
-
 /// The operations that edit a policy, or revoke a key, are unknown.
 pub(crate) const fn lacks_policy_edits(protocol: u8) -> bool {
     protocol < 4
@@ -63,10 +61,4 @@ pub(crate) const fn effect_ids_ignore_moves(protocol: u8) -> bool {
 /// The encoder guesses whether a collection keeps its order, instead of testing it.
 pub(crate) const fn guesses_hash_tables(protocol: u8) -> bool {
     protocol < 6
-}
-
-/// Returns whether an operation is the write without effect with which a client raised the version
-/// of an idle group.
-pub(crate) fn is_probe(operation: &[u8]) -> bool {
-    operation == Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode()
 }

@@ -23,6 +23,7 @@ use crate::extension::Awaited;
 use crate::extension::extensions::Extensions;
 use crate::group::occupancy::Occupancy;
 use crate::group::state_limit::StateLimit;
+use crate::group::survey;
 use crate::group::world::{World, moving};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::state::extension::TypesExtension;
@@ -112,6 +113,14 @@ impl Shards {
         if is_policy_query(query) {
             let group = shard.address().unwrap_or_else(|| self.home(shard));
             return Ok(self.policies.answer(group, query));
+        }
+        if survey::is_survey(query) {
+            let group = shard.address().unwrap_or_else(|| self.home(shard));
+            let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
+            let world = worlds.get(group.number() as usize);
+            let world = world.ok_or_else(|| Refusal::malformed("its group does not exist"));
+            let answer = world.and_then(|world| survey::answer(world, query));
+            return Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)));
         }
         if query.starts_with(&envelope::header(wire::TYPES)) {
             let types = self.types_of(shard.address().unwrap_or_else(|| self.home(shard)));

@@ -69,7 +69,7 @@ async fn groups_without_frames_need_no_position_after_a_switch() {
     let node = Node::open_with(config.clone(), Stateless).await.unwrap();
     let last = accept(&node, &tasks(), b"").await;
     node.close().await.unwrap();
-    drivers().switch(&mut config, "raft", &SwitchOptions::default(), None);
+    switch(&mut config, "raft", &SwitchOptions::default());
 
     let node = Node::open_with(config, Stateless).await.unwrap();
     let mut shards = (0..).map(|it| ShardKey::new("acme", &it.to_string()).unwrap());
@@ -101,11 +101,11 @@ async fn history_id_changes_only_with_the_history() {
     let first = history_id(&config).await.unwrap();
     assert_eq!(history_id(&config).await, Ok(first));
     let mut options = SwitchOptions::default();
-    drivers().switch(&mut config, "raft", &options, None);
+    switch(&mut config, "raft", &options);
     assert_eq!(history_id(&config).await, Ok(first));
 
     (options.from_this_replica, options.allow_same_driver) = (true, true);
-    drivers().switch(&mut config, "raft", &options, None);
+    switch(&mut config, "raft", &options);
     let recovered = history_id(&config).await.unwrap();
     assert_ne!(recovered, first);
     assert_eq!(history_id(&config).await, Ok(recovered));

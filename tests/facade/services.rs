@@ -7,8 +7,7 @@ use quorate::events::{
 };
 use quorate::kv::ReadOptions;
 use quorate::lock::{LockError, LockOptions, Locks};
-use quorate::{Accepted, Config, Handler, HandlerError, Node, ShardKey};
-use tokio::sync::mpsc;
+use quorate::{Config, Node, ShardKey};
 
 async fn check_services(locks: &Locks, store: &EventStore) {
     let shard = ShardKey::new("acme", "bank").unwrap();
@@ -111,14 +110,4 @@ async fn clients_have_locks_and_an_event_store() {
     let left = node.locks().inspect(&shard, "last", ReadOptions::default()).await.unwrap();
     assert_eq!(left, None, "closing waits for the release");
     node.close().await.unwrap();
-}
-
-#[derive(Debug)]
-struct Forward(mpsc::UnboundedSender<Accepted>);
-
-#[async_trait::async_trait]
-impl Handler for Forward {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
-        batch.iter().try_for_each(|it| self.0.send(it.clone()).map_err(HandlerError::new))
-    }
 }

@@ -30,7 +30,7 @@ fn main() -> io::Result<()> {
             table += &format!("(\"{commit}-{program}\", {module}::released_main),\n");
         }
     }
-    let table = format!("const PROGRAMS: &[(&str, fn() -> ExitCode)] = &[{table}];");
+    let table = format!("const PROGRAMS: &[(&str, Main)] = &[{table}];");
     fs::write(out.join("modules.rs"), modules + &table)
 }
 

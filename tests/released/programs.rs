@@ -5,6 +5,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+type Main = fn() -> ExitCode;
+
 include!(concat!(env!("OUT_DIR"), "/modules.rs"));
 
 fn main() -> ExitCode {

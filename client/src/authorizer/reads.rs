@@ -305,7 +305,7 @@ fn need_of_get<'a>(shard: &'a ShardKey, key: &[u8]) -> Need<'a> {
 }
 
 fn need_of_query<'a>(shard: &'a ShardKey, query: &[u8]) -> Need<'a> {
-    if access::is_policy_query(query) {
+    if access::is_policy_query(query) || quorate_shard::is_survey(query) {
         Need::ClusterAdmin(shard)
     } else if access::is_revocations_query(query) {
         Need::Position(shard)

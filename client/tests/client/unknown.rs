@@ -347,7 +347,7 @@ async fn a_subscription_begins_where_its_frames_are() {
     let at = Position::origin(GroupId::new(0));
     let ahead = [SubscribeError::Ahead { asked: at, reached: at }];
     let compacted = [SubscribeError::Compacted { oldest: at, snapshot: None }];
-    subscribe([&ahead, &[]]).await.expect("the node catches up");
+    assert_eq!(subscribe([&ahead, &[]]).await.as_ref(), Err(&ahead[0]));
     subscribe([&compacted, &[]]).await.expect("the other one has them");
     subscribe([&[compacted[0].clone(), compacted[0].clone()], &ahead])
         .await

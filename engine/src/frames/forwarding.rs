@@ -35,12 +35,12 @@ use quorate_storage::Index;
 
 use crate::calls::completion::Completion;
 use crate::config::CoreConfig;
-use crate::effects::Sent;
 use crate::frames::hashed_frame::HashedFrame;
 use crate::frames::pool::{Load, Pending, Pool};
 use crate::frames::shared_links::Lane;
 use crate::legacy;
 use crate::peers::request_tag::RequestTag;
+use crate::peers::sent::Sent;
 use crate::peers::wire::{Forward, Packet, Refusal, Refused};
 use incoming::{Incoming, Last};
 use outgoing::Outgoing;

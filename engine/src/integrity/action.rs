@@ -4,7 +4,8 @@ use quorate_replicator::AdminError;
 
 use super::{Note, Stopped};
 use crate::calls::completion::ResponderId;
-use crate::effects::{CheckpointJob, Sent};
+use crate::checkpoints::checkpoint_job::CheckpointJob;
+use crate::peers::sent::Sent;
 
 /// The core performs actions in their order.
 #[derive(Debug)]

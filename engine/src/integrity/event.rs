@@ -8,7 +8,7 @@ use quorate_storage::Index;
 use super::condition::Change;
 use super::{Action, Condition, FaultKind, Integrity, Note, PeerMessage, Replica, Stopped};
 use crate::calls::completion::ResponderId;
-use crate::effects::CheckpointJob;
+use crate::checkpoints::checkpoint_job::CheckpointJob;
 use crate::state::apply::ApplyError;
 use crate::state::skip::Skip;
 

@@ -7,7 +7,7 @@ use quorate_storage::Index;
 
 use super::Action;
 use crate::calls::completion::ResponderId;
-use crate::effects::CheckpointJob;
+use crate::checkpoints::checkpoint_job::CheckpointJob;
 
 #[derive(Debug, Default)]
 pub(super) struct Gate {

@@ -10,7 +10,7 @@ use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
 use super::Action;
-use crate::effects::Sent;
+use crate::peers::sent::Sent;
 use crate::peers::wire::Packet;
 use crate::state::skip::Skip;
 

@@ -18,7 +18,7 @@ use super::peer_message::{Digest, Standing};
 use super::*;
 use crate::calls::completion::ResponderId;
 use crate::checkpoints::compaction::Compaction;
-use crate::effects::Sent;
+use crate::peers::sent::Sent;
 use crate::peers::wire::Packet;
 use crate::testing::{LATER, Recorder, config, entry, node, state_at};
 

@@ -1,8 +1,8 @@
 //! Keeps a node from proposing while a member could not read its batches.
 //!
-//! A node proposes no version below its oldest. In a group that is still below that, its first batch
-//! would stop every member with an older program. Such a node is *held*: it follows and votes, but
-//! takes no frames, offers no batches, and passes the leadership to the older member.
+//! A node proposes no version below its oldest. In a group that is still below that, its first
+//! batch would stop every member with an older program. Such a node is *held*: it follows and
+//! votes, but takes no frames, offers no batches, and passes the leadership to the older member.
 //!
 //! A member that this process has never met does not hold it, or a dead one would stop the cluster.
 
@@ -36,11 +36,7 @@ impl fmt::Display for Cause {
             Self::Silent(node) => write!(f, ", but {node} has announced none").map(|()| node)?,
             Self::FirstGroup => return write!(f, "; the status names the member to upgrade"),
         };
-        write!(
-            f,
-            "; upgrade {node} and unset its node.protocol_max, or stop it for good and restart \
-             this node"
-        )
+        write!(f, "; upgrade {node} and unset its node.protocol_max, or remove that member")
     }
 }
 

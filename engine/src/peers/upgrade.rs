@@ -26,11 +26,11 @@ use std::time::Duration;
 use quorate_driver_api::{Engine, Now, ProtocolVersion};
 use quorate_replicator::{Backoff, NodeId};
 
-use crate::effects::Sent;
 use crate::engine_loop::EngineLoop;
 use crate::legacy;
 use crate::peers::announcement::Announcement;
 use crate::peers::hold::{Cause, Group, Hold};
+use crate::peers::sent::Sent;
 use crate::state::GroupState;
 use crate::time::deadline::sooner;
 
@@ -88,7 +88,7 @@ impl Upgrade {
             let (has_batches, may_members_lie) = (state.applied() > 0, engine.may_members_lie);
             let group = Group { has_batches, may_members_lie };
             let member = self.hold.causes(members(engine.get()), group).next();
-            member.or((self.limit < self.oldest).then_some(Cause::FirstGroup))
+            member.or_else(|| (self.limit < self.oldest).then_some(Cause::FirstGroup))
         };
     }
 

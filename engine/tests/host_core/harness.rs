@@ -343,6 +343,10 @@ impl Harness {
 
     fn do_effects(&mut self) {
         let mut effects = std::mem::take(&mut self.effects);
+        // Tests of jobs and halts do this work themselves.
+        (self.effects.job, self.effects.note) = (effects.job, effects.note);
+        (self.effects.reads_approval, self.effects.rewinds) =
+            (effects.reads_approval, effects.rewinds);
         self.pending.append(&mut effects.writes);
         for answer in effects.answers {
             match answer {

@@ -44,6 +44,13 @@ impl Harness {
         self.packet(from, Packet::Forward(Forward { stream, number, within, batch }));
     }
 
+    /// Returns a stream id with the tag of this node's history.
+    fn tagged(&self, stream: u64) -> u64 {
+        let named = quorate_driver_api::msgpack::encode(&(self.core.history_id().unwrap(), ()));
+        let tag = u32::from_le_bytes(*blake3::hash(&named).as_bytes().first_chunk().unwrap());
+        u64::from(tag) << 32 | stream
+    }
+
     /// The refusals that were sent since the last call.
     fn refusals(&mut self) -> Vec<Refusal> {
         let sent = self.sent.drain(..);
@@ -433,7 +440,7 @@ fn proposer_drops_frames_that_voters_would_reject() {
                 harness.propose(frame, LONG);
             }
         } else {
-            harness.forward(THREE, 7, 0, encode_unchecked(&repeated));
+            harness.forward(THREE, harness.tagged(7), 0, encode_unchecked(&repeated));
             assert_eq!(harness.refusals(), []);
         }
         decide(&mut harness, &[Frame::close_session(session(1), shard())]);
@@ -875,7 +882,7 @@ fn a_forwarded_frame_that_the_state_does_not_allow_is_decided_as_refused() {
     harness.propose(frame(1, 1, "a line"), LONG);
     let first = script.take(&mut harness);
     script.deliver(&mut harness, first);
-    harness.forward(TWO, 7, 0, batch);
+    harness.forward(TWO, harness.tagged(7), 0, batch);
     assert_eq!(harness.refusals(), []);
     let both = script.take(&mut harness);
     script.deliver(&mut harness, both);

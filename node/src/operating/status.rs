@@ -201,8 +201,8 @@ fn protocol_text(statuses: &Statuses) -> String {
     let silent = Vec::from_iter(silent.map(|node| node.to_string())).join(", ");
     match group.protocol {
         Some(protocol) if protocol < supported && !silent.is_empty() => format!(
-            "\nthe cluster has protocol version {protocol} of {supported}, and cannot raise it \
-             without all members; start {silent}, or remove a member that stays away\n"
+            "\nthe cluster has protocol version {protocol} of {supported}, and may wait for all \
+             members to raise it; start {silent}, or remove a member that stays away\n"
         ),
         _ => String::new(),
     }

@@ -136,10 +136,13 @@ async fn settle(
     }
     // Waiting needs no barrier, which would keep idle groups awake. The end needs one, because this
     // node may have announced another program since the state that it has.
-    for consistency in [Consistency::Local, Consistency::Linearizable] {
+    // A single node may still be replaying its log, and must not take that for an empty state.
+    let levels = [Consistency::Local, Consistency::Linearizable];
+    for consistency in levels.into_iter().skip((members.len() == 1).into()) {
         let options = types.read_options().consistency(consistency);
         let own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
-        if is_old_copy(group) && own.iter().all(is_usable) {
+        let replayed = types.kv.session().replicator().group_status(group.group);
+        if replayed.as_ref().is_some_and(is_old_copy) && own.iter().all(is_usable) {
             return Ok(Progress::HeldBack);
         }
         let step = async {

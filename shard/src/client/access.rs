@@ -167,8 +167,8 @@ impl Access {
             }
             let mut next = current.clone();
             if let Err(error) = edit(&mut next) {
-                // An edit such as a revocation fails when it is repeated. The probe changes nothing,
-                // so only the stored reply of an earlier attempt is `true`.
+                // An edit such as a revocation fails when it is repeated. The probe changes
+                // nothing, so only the stored reply of an earlier attempt is `true`.
                 let (shard, probe) = (&copies[0].shard, Change::encode_probe());
                 if key.is_some() && self.propose(&self.kv, shard, probe, within).await? {
                     return self.sync(within).await;

@@ -15,6 +15,9 @@ use super::moves::error::MoveError;
 use super::moves::location::Location;
 use super::moves::mover::Mover;
 use crate::Kv;
+use crate::Refusal;
+use crate::group::survey;
+use crate::kv::KvReadError;
 use crate::kv::{OrgReadOptions, ReadOptions};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::moves::action::{Action, Listing, PAGE_BYTES_MAX};
@@ -172,7 +175,14 @@ impl Moves {
         for group in groups.into_iter().filter(|_| status.groups.len() > 1) {
             let mut after = None;
             loop {
-                let listing: Listing = mover.perform(group, &Action::List { after }).await?;
+                let (shard, options) = (any.in_group(group), ReadOptions::default().within(within));
+                let listing: Listing =
+                    match self.kv.ask(&shard, survey::PLACEMENTS, &(&after,), options).await {
+                        Err(KvReadError::Refused(Refusal::UnknownKind { .. })) => {
+                            mover.perform(group, &Action::List { after }).await?
+                        }
+                        listing => listing?,
+                    };
                 after = listing.get(LISTING_MAX - 1).map(|(last, _)| last.clone());
                 for (shard, role) in listing {
                     roles.entry(shard).or_default().push((group, role));

@@ -22,7 +22,7 @@ pub struct StateLimit {
 }
 
 /// The kind of the operation that reads or sets the limit.
-const KIND: u16 = 101;
+pub(crate) const KIND: u16 = 101;
 
 /// Encodes the operation that sets a group's limit, or only reads it if `bytes_max` is `None`. The
 /// operation may target any namespace of the group, and changes none.

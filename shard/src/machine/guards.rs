@@ -19,7 +19,7 @@ use quorate_replicator::{
 use super::ShardMachine;
 use crate::access::{self, Permission, SizeLimits, Verifier, operation_of};
 use crate::group::group_query;
-use crate::legacy;
+use crate::kv::Op;
 use crate::state::apply::TypeOperation;
 use crate::state::catalog::NotActive;
 use crate::state::registry::Type;
@@ -30,6 +30,12 @@ use crate::{Refusal, Shards, envelope};
 /// Runs a command of the database, and returns the reply. An empty result means that the reply was
 /// too large or could not be encoded, or that the database has failed.
 type Run<'a> = &'a mut dyn FnMut(&BatchFrame, &[u8], &Context) -> Vec<u8>;
+
+/// Returns whether an operation is the write without effect with which clients up to 0.1.5 raise
+/// the version of an idle group. Old logs hold it.
+fn is_probe(operation: &[u8]) -> bool {
+    operation == Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode()
+}
 
 /// The access rules, idempotency keys and active version of one group's database.
 #[derive(Debug)]
@@ -75,7 +81,7 @@ impl Guards {
         }
         match envelope::open_op(operation) {
             Ok((ANNOUNCE | ANNOUNCE_SHAPES | DEFINE, _)) => Ok(None),
-            Ok(_) if access::is_change(operation) || legacy::is_probe(operation) => Ok(None),
+            Ok(_) if access::is_change(operation) || is_probe(operation) => Ok(None),
             Ok(_) => Err(format!(
                 "this cluster runs a custom state machine, the database `{name}`, and has no keys, \
                  locks or events; use its application's own client"

@@ -77,6 +77,7 @@ write_key() {
 
 check_store() {
     check_keys
+    q kv limit
     has_version "$version"
     write_key
 
@@ -102,6 +103,7 @@ check_ladder() {
         [ -z "$(find panicking -maxdepth 1 -name '*.note')" ]
     fi
     describe_ladder | diff described.txt - >&2
+    q namespace list
     has_version "$version"
     # The reads have left a checkpoint. It must equal the one that 0.1.5 makes of the same log.
     field checkpoint_digest verify | diff digests.txt - >&2

@@ -120,7 +120,7 @@ fn proposal_flood_does_not_displace_other_proposers() {
 fn validators_reject_batch_with_unprovable_frames() {
     let mut harness = Harness::new(Scheme::Ed25519);
     let mut odd = batch("odd").to_vec();
-    assert_eq!(odd[1], 1, "it is the version");
+    assert_eq!(odd[1], 11, "it is the version");
     odd.insert(1, 0xd0);
     let odd = Bytes::from(odd);
     assert_eq!(DecodedBatch::decode(&odd), DecodedBatch::decode(&batch("odd")));

@@ -188,7 +188,7 @@ fn copy_of_older_data_holds_the_effects_of_a_later_type_in_a_later_group() {
     let place = &cluster.place;
     for line in ["kv put acme/accounts key value", "backup saved"] {
         let mut older = place.bare_of(example("bank"));
-        older.args(line.split(' ').chain(copy.split(' '))).env("QUORATE_NODE_PROTOCOL_MAX", "4");
+        older.args(line.split(' ').chain(copy.split(' ')));
         assert_eq!(Ended::of(older).code, 0, "{line}");
     }
     fs::remove_dir_all(place.path("cluster/n1/data")).unwrap();

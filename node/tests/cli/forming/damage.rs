@@ -93,8 +93,7 @@ fn single_node_that_has_lost_its_last_write_goes_on_only_after_a_recovery() {
         command.args(line.split(' ')).env("QUORATE_CHECKPOINT_INTERVAL", "1h");
         Ended::of(command)
     };
-    let [segment, note] =
-        ["log/segment-0000000001", "g0.note"].map(|it| place.path("quorate-data").join(it));
+    let segment = place.path("quorate-data/log/segment-0000000001");
     assert_eq!(run("kv put a/b k old").code, 0);
     let earlier = fs::read(&segment).unwrap();
     assert_eq!(run("kv put a/b k new").code, 0);
@@ -102,8 +101,6 @@ fn single_node_that_has_lost_its_last_write_goes_on_only_after_a_recovery() {
     for line in ["verify", "kv get a/b k", "kv get a/b k", "driver switch --to raft"] {
         refused(&run(line), 3, &["the log ends with block"]);
     }
-    let for_older_programs = fs::read(note).unwrap();
-    assert!(String::from_utf8_lossy(&for_older_programs).contains("the log ends with block"));
     assert_eq!(run("recover --survivor n1 --accept-data-loss").code, 0);
     assert_eq!(run("kv get a/b k").out, "old");
 }

@@ -1,7 +1,6 @@
 //! Subscriptions and consumers against an in-memory node.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -10,14 +9,13 @@ use std::time::Duration;
 
 use quorate_events::protocol::{self, Follow};
 use quorate_events::{
-    Append, Batch, Consumer, EventStore, Events, Filter, GroupOptions, Place, Start,
-    SubscriptionError,
+    Append, Batch, Consumer, EventStore, Filter, GroupOptions, Place, Start, SubscriptionError,
 };
 use quorate_replicator::ShardKey;
+use quorate_shard::envelope;
 use quorate_shard::kv::Op;
-use quorate_shard::{Extension, Refusal, ShardContext, ShardView, Table, envelope};
 
-use crate::client::{LONG, done, open, open_with, reads};
+use crate::client::{LONG, done, open, reads};
 use crate::support::harness;
 
 async fn append(store: &EventStore, shard: &ShardKey, stream: &str) {
@@ -100,62 +98,6 @@ async fn loss_is_reported_once_and_not_for_events_removed_before_the_start() {
     assert!(matches!(early.next().await, Err(SubscriptionError::Lost)));
     assert_eq!(names(&early.next().await.unwrap()), ["b1"]);
     assert_eq!(names(&subscribe().await.unwrap().next().await.unwrap()), ["b1"]);
-}
-
-/// The event store of release a58d63e.
-#[derive(Debug)]
-struct OldEvents;
-
-impl Extension for OldEvents {
-    fn name(&self) -> &'static str {
-        Events.name()
-    }
-
-    fn kinds(&self) -> RangeInclusive<u16> {
-        Events.kinds()
-    }
-
-    fn knows(&self, kind: u16) -> bool {
-        kind <= protocol::TRIM
-    }
-
-    fn tables(&self) -> &'static [Table] {
-        Events.tables()
-    }
-
-    fn apply(
-        &self,
-        kind: u16,
-        body: &[u8],
-        context: &mut ShardContext<'_>,
-        answer: &mut Vec<u8>,
-    ) -> Result<(), Refusal> {
-        Events.apply(kind, body, context, answer)
-    }
-
-    fn query(
-        &self,
-        kind: u16,
-        body: &[u8],
-        view: ShardView<'_>,
-        answer: &mut Vec<u8>,
-    ) -> Result<(), Refusal> {
-        if kind > protocol::FEED {
-            return Err(Refusal::UnknownKind { kind });
-        }
-        Events.query(kind, body, view, answer)
-    }
-}
-
-#[tokio::test]
-async fn plain_appends_reads_and_subscriptions_work_with_an_old_node() {
-    let (store, shard) = open_with(OldEvents).await;
-    append(&store, &shard, "a").await;
-    append(&store, &shard, "b").await;
-    assert_eq!(store.load(&shard, "a", reads()).await.unwrap().events.len(), 1);
-    let filter = Filter::default().stream("b");
-    let mut subscription = store.subscribe(&shard, filter, Start::Oldest).await.unwrap();
-    assert_eq!(names(&subscription.next().await.unwrap()), ["b1"]);
 }
 
 /// Handles and commits what a consumer has, and checks the order in each stream.

@@ -1,10 +1,8 @@
 //! Times and types in the state machine, and what clients of release a58d63e see of them.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_events::limits::{PAGE_EXAMINED_MAX, TIME_MS_MAX};
-use quorate_events::{Appended, Filter, History, Place, Removed};
+use quorate_events::{Appended, Filter, History, Place};
 use quorate_shard::{Refusal, envelope};
 use serde::Deserialize;
 
@@ -43,8 +41,7 @@ fn time_and_type_are_those_of_the_operation_and_survive_a_restore() {
 }
 
 #[test]
-fn old_kinds_reply_with_the_fields_of_the_first_release() {
-    type Head = (u64, Option<(String, u64)>, BTreeMap<String, String>);
+fn conflict_of_an_append_without_a_time_has_no_times() {
     #[derive(Debug, PartialEq, Deserialize)]
     enum OldAppended {
         Conflict(u64, Vec<Plain>),
@@ -54,11 +51,6 @@ fn old_kinds_reply_with_the_fields_of_the_first_release() {
     let event = (1, 1, Bytes::from_static(b"\0data"));
     let conflict = harness.call(APPEND, &("a", 0, [(); 0], (), [(); 0]));
     assert_eq!(conflict, Ok(OldAppended::Conflict(1, vec![event])));
-    assert_eq!(harness.call(CLOSE, &("a", ())), Ok(Removed::Done { last: 1 }));
-    // Decoding panics if a reply has further fields.
-    harness.ask::<(u64, Head, (), Vec<Plain>)>(LOAD, &("a", 0, true)).unwrap();
-    harness.ask::<(u64, Vec<(String, Head)>, ())>(BY_STATUS, &("open", ((), 9))).unwrap();
-    harness.ask::<(Vec<(String, Plain)>, Place, bool, bool)>(FEED, &(Place::default(), 9)).unwrap();
 }
 
 #[test]

@@ -154,15 +154,12 @@ async fn late_acquire_does_not_prevent_a_release() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn release_succeeds_in_a_full_state_at_each_protocol_version() {
-    for version in 1..=5 {
-        let [(locks, link)] = clients();
-        link.harness().protocol = version;
-        let guard = locks.acquire(&shard(), "a", ann()).await.unwrap();
-        link.harness().fill();
-        link.set(Delivery::LostAfter(if version < 5 { 1 } else { 2 }));
-        assert!(guard.release().await.unwrap());
-    }
+async fn release_succeeds_in_a_full_state() {
+    let [(locks, link)] = clients();
+    let guard = locks.acquire(&shard(), "a", ann()).await.unwrap();
+    link.harness().fill();
+    link.set(Delivery::LostAfter(2));
+    assert!(guard.release().await.unwrap());
 }
 
 #[tokio::test(start_paused = true)]

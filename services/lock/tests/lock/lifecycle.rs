@@ -86,23 +86,20 @@ async fn acquire_that_is_refused_after_it_was_queued_may_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn release_may_commit_after_the_session_of_its_attempt_ended() {
-    for version in [4, 5] {
-        let ([(holder, _), (locks, link)], shard) = (clients(), shard());
-        link.harness().protocol = version;
-        let guard = holder.acquire(&shard, "a", LockOptions::default()).await.unwrap();
-        link.set(Delivery::Answered(Duration::MAX));
-        let (released, ()) = tokio::join!(locks.release_token(&shard, "a", guard.token()), async {
-            sleep(SECOND).await;
-            link.set(Delivery::SessionEnded);
-            // Until the first request has timed out and was resumed.
-            sleep(SECOND + SECOND / 5).await;
-            link.set(Delivery::Refused);
-        });
-        // From version 5 on, the first request only records an intent.
-        assert_eq!(link.harness().holder().is_none(), version == 4);
-        let error = released.unwrap_err();
-        assert!(error.may_commit(), "{error}");
-    }
+    let ([(holder, _), (locks, link)], shard) = (clients(), shard());
+    let guard = holder.acquire(&shard, "a", LockOptions::default()).await.unwrap();
+    link.set(Delivery::Answered(Duration::MAX));
+    let (released, ()) = tokio::join!(locks.release_token(&shard, "a", guard.token()), async {
+        sleep(SECOND).await;
+        link.set(Delivery::SessionEnded);
+        // Until the first request has timed out and was resumed.
+        sleep(SECOND + SECOND / 5).await;
+        link.set(Delivery::Refused);
+    });
+    // The first request only records an intent.
+    assert!(link.harness().holder().is_some());
+    let error = released.unwrap_err();
+    assert!(error.may_commit(), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_replicator::{LogTime, ReplicatorExt as _, ShardKey};
+use quorate_replicator::{ProposeError, SessionError};
 
 use super::Kv;
 use crate::StateLimit;
@@ -11,6 +12,7 @@ use crate::client::kv::reads::{KvReadError, OrgReadOptions, ReadOptions};
 use crate::client::kv::results::{RulesDone, answered};
 use crate::extension::rules;
 use crate::group::removal;
+use crate::group::survey;
 use crate::group::{group_query, state_limit};
 use crate::kv::{KvError, NamespacePage, OrgPage, PinnedKv, Scan};
 
@@ -328,7 +330,20 @@ impl Kv {
     ///
     /// As [`propose`](Self::propose).
     pub async fn state_limits(&self, within: Duration) -> Result<Vec<StateLimit>, KvError> {
-        self.limit_state(None, within).await
+        let (replicator, mut limits) = (self.session.replicator(), Vec::new());
+        for shard in replicator.shard_of_each_group() {
+            let asked = self.ask(&shard, survey::SIZE, &(), ReadOptions::default().within(within));
+            let (bytes, bytes_max) = match asked.await {
+                Ok(size) => size,
+                Err(KvReadError::Refused(_)) => return self.limit_state(None, within).await,
+                Err(error) => {
+                    let error = ProposeError::Unreachable { problem: error.to_string() };
+                    return Err(SessionError::Propose(error).into());
+                }
+            };
+            limits.push(StateLimit { group: replicator.group(&shard), bytes, bytes_max });
+        }
+        Ok(limits)
     }
 
     /// Sets each group's state limit in bytes.

@@ -1,6 +1,7 @@
 //! Reads of all organisations, many of them in one call.
 //!
-//! A batch holds the first page of each of several organisations. The request travels as a query.
+//! A batch holds the first page of each of several organisations. A client sends the request
+//! as a query. An embedded program collects the same batch with a call for each page.
 
 use std::time::{Duration, Instant};
 
@@ -67,7 +68,14 @@ pub(super) async fn request<P: FirstPage>(
 ) -> Result<Batch<P>, KvReadError> {
     let any = ShardKey::new(SYSTEM_ORG, "orgs").expect("both names are valid");
     let query = envelope::encode_op(P::KIND, &(after,));
-    read_query_answer(&reads.query(&any, query, ReadOptions::default().within(within)).await?)
+    let answer = reads.query(&any, query, ReadOptions::default().within(within)).await;
+    match answer.and_then(|answer| read_query_answer(&answer)) {
+        // Only a server knows the query.
+        Err(KvReadError::Refused(_)) => {
+            collect(reads, after, Consistency::Linearizable, within, within).await
+        }
+        batch => batch,
+    }
 }
 
 async fn answer<P: FirstPage>(
@@ -76,28 +84,29 @@ async fn answer<P: FirstPage>(
     within: Duration,
 ) -> Result<Bytes, KvReadError> {
     let (after,): (Option<&str>,) = envelope::decode_body(body).map_err(KvReadError::Refused)?;
-    let batch = collect::<P>(reads, after, within).await?;
+    // The barrier for the names also covers the pages, which come from the same node.
+    let batch = collect::<P>(reads, after, Consistency::Local, within, NODE_TIME_MAX).await?;
     let mut answer = Vec::new();
     envelope::begin_answer(&mut answer);
     envelope::write_body(&mut answer, &batch);
     Ok(answer.into())
 }
 
-/// Reads pages until the batch is full, or has taken its time.
+/// Reads pages with the consistency `of_pages` until the batch is full, or `time_max` has passed.
 async fn collect<P: FirstPage>(
     reads: &dyn Reads,
     after: Option<&str>,
+    of_pages: Consistency,
     within: Duration,
+    time_max: Duration,
 ) -> Result<Batch<P>, KvReadError> {
     let options = OrgReadOptions::default().within(within);
     let orgs = reads.orgs(after, ORGS_MAX, options.clone()).await?;
     let (mut batch, mut bytes, begun) = (Vec::new(), 0, Instant::now());
     for org in orgs {
-        // The barrier for the names also covers the pages, which come from the same node.
-        let page = P::read(reads, &org, options.clone().consistency(Consistency::Local)).await?;
+        let page = P::read(reads, &org, options.clone().consistency(of_pages)).await?;
         bytes += page.bytes();
-        let is_last =
-            page.has_next() || bytes >= PAGE_BYTES_MAX || begun.elapsed() >= NODE_TIME_MAX;
+        let is_last = page.has_next() || bytes >= PAGE_BYTES_MAX || begun.elapsed() >= time_max;
         batch.push((org, page));
         if is_last {
             break;

@@ -19,7 +19,7 @@ use crate::violation::{Checked, violation};
 /// The paging arguments for a whole list.
 const ALL: (Option<Bytes>, u64) = (None, 1000);
 
-/// Sends a query of release a58d63e as that release does, or so that the answer has all fields.
+/// Sends a query, either bare or inside of [`protocol::FULL`].
 pub(super) fn ask_as<T: DeserializeOwned>(
     node: &Shards,
     is_full: bool,
@@ -41,18 +41,17 @@ pub(super) fn compare(model: &EventModel, node: &Shards, rng: &mut fastrand::Rng
     compare_consumers(model, node)
 }
 
-fn compare_head(found: &Head, stream: &Stream, is_full: bool) -> Checked {
+fn compare_head(found: &Head, stream: &Stream) -> Checked {
     let status = found.status.as_ref().map(|it| Status {
         name: it.name.clone(),
         since: it.since.as_ms(),
         time_ms: it.time_ms,
     });
-    let shown = |it: Status| Status { time_ms: it.time_ms.filter(|_| is_full), ..it };
-    let closed = stream.job.and_then(|job| job.revision).filter(|_| is_full);
+    let closed = stream.job.and_then(|job| job.revision);
     check_equal(
         "the head",
         (found.last, status, &found.labels, found.closed_revision()),
-        (stream.last, stream.status.clone().map(shown), &stream.labels, closed),
+        (stream.last, stream.status.clone(), &stream.labels, closed),
     )
 }
 
@@ -65,14 +64,14 @@ fn compare_stream(model: &EventModel, node: &Shards, rng: &mut fastrand::Rng) ->
     };
     let found: History = ask_as(node, is_full, protocol::LOAD, &(name, after, wants_snapshot))?;
     check_equal("the revision", found.revision, model.revision)?;
-    compare_head(&found.head, &stream, is_full)?;
+    compare_head(&found.head, &stream)?;
     let needs_snapshot = wants_snapshot || stream.events_after(after).is_none();
     let snapshot = stream.snapshot.clone().filter(|(upto, _)| needs_snapshot && *upto > after);
     check_equal("the snapshot", &found.snapshot.map(|it| (it.upto, it.data)), &snapshot)?;
     let after = snapshot.as_ref().map_or(after, |(upto, _)| *upto);
     let events = stream.events_after(after).expect("a snapshot covers all trimmed events");
     let page = events.iter().take(PAGE_ITEMS_MAX - usize::from(snapshot.is_some()));
-    let expected: Vec<_> = page.map(|event| event.shown(is_full)).collect();
+    let expected: Vec<_> = page.cloned().collect();
     check_equal(name, found.events.iter().map(Event::of).collect(), expected)
 }
 
@@ -98,7 +97,7 @@ fn compare_list(model: &EventModel, node: &Shards, rng: &mut fastrand::Rng) -> C
     let names: Vec<_> = found.items.iter().map(|it| &it.name).collect();
     check_equal("the list of streams", names, expected.iter().map(|(name, _)| *name).collect())?;
     let mut heads = found.items.iter().zip(expected);
-    heads.try_for_each(|(found, (_, stream))| compare_head(&found.head, stream, true))
+    heads.try_for_each(|(found, (_, stream))| compare_head(&found.head, stream))
 }
 
 fn has_label(stream: &Stream) -> bool {

@@ -20,7 +20,7 @@ impl Event {
         Self { place: event.place(), data, time_ms: event.time_ms, event_type }
     }
 
-    /// Returns the event with all fields, or with those of release a58d63e.
+    /// Returns the event with all fields, or as the conflict of an append without a time shows it.
     pub(super) fn shown(&self, is_full: bool) -> Self {
         match is_full {
             true => self.clone(),

@@ -1,0 +1,60 @@
+//! A checkpoint on its way to the shell.
+
+use bytes::Bytes;
+use quorate_driver_api::StateHash;
+use quorate_replicator::application::Review;
+use quorate_replicator::own_disk::Export;
+use quorate_replicator::{CheckpointPairs, Pair};
+use quorate_storage::{CheckpointMeta, CheckpointWrite, Index};
+
+/// A checkpoint to be stored in one transaction.
+pub struct CheckpointJob {
+    /// The last index in the checkpoint.
+    pub index: Index,
+    /// The engine's mark that was delivered with that index.
+    pub mark: Bytes,
+    /// Hash of the history up to `index`.
+    pub state: StateHash,
+    /// The host's replicated metadata, such as epoch and log time.
+    pub words: Vec<u8>,
+    /// The host's node-local metadata.
+    pub own: Vec<u8>,
+    /// The state machine's changes since the last checkpoint.
+    pub machine: CheckpointPairs,
+    /// The session table's changes since the last checkpoint.
+    pub host: CheckpointPairs,
+    /// The export of a database that belongs to this checkpoint.
+    pub export: Option<Export>,
+    /// Check this after reading the pairs. If it has failed, keep the pairs for the next
+    /// checkpoint, and call `HostCore::checkpoint_rejected`.
+    pub review: Option<Review>,
+}
+
+impl CheckpointJob {
+    /// Converts the job into a write for a checkpoint store. `log_watermark` is the number of a
+    /// log block that is known to be durable.
+    ///
+    /// This reads all pairs, so do not call it on the thread that applies batches.
+    pub fn into_write(self, log_watermark: u64) -> CheckpointWrite {
+        let changes =
+            |pairs: CheckpointPairs| pairs.map(|Pair { key, value }| (key, value)).collect();
+        CheckpointWrite {
+            meta: CheckpointMeta {
+                index: self.index,
+                position: self.words.into(),
+                own: self.own.into(),
+                mark: self.mark,
+                state: self.state,
+                log_watermark,
+            },
+            machine_pairs: changes(self.machine),
+            host_pairs: changes(self.host),
+        }
+    }
+}
+
+impl std::fmt::Debug for CheckpointJob {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CheckpointJob").field("index", &self.index).finish_non_exhaustive()
+    }
+}

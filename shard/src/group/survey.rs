@@ -1,0 +1,34 @@
+//! The queries with which an administrator reads a group's size and its moved namespaces.
+//!
+//! Operations of the same kinds have the same answers. Clients use them with nodes of 0.1.5, which
+//! lack the queries.
+
+use bytes::Bytes;
+use quorate_replicator::ShardKey;
+
+use crate::group::state_limit;
+use crate::group::world::World;
+use crate::moves::action;
+use crate::moves::apply::LISTING_MAX;
+use crate::{Refusal, envelope};
+
+/// The body is nil, and the answer is `(bytes, bytes_max)`.
+pub(crate) const SIZE: u16 = state_limit::KIND;
+
+/// The body is `(after,)`, and the answer is a [`Listing`](action::Listing).
+pub(crate) const PLACEMENTS: u16 = action::KIND;
+
+/// For servers: returns whether a query needs the right `admin` on all namespaces.
+pub fn is_survey(query: &[u8]) -> bool {
+    matches!(envelope::open_op(query), Ok((SIZE | PLACEMENTS, _)))
+}
+
+pub(crate) fn answer(world: &World, query: &[u8]) -> Result<Bytes, Refusal> {
+    Ok(match envelope::open_op(query)? {
+        (SIZE, _) => envelope::encode_answer(&(world.bytes(), world.bytes_max())),
+        (_, body) => {
+            let (after,): (Option<ShardKey>,) = envelope::decode_body(body)?;
+            envelope::encode_answer(&world.placements.list(after.as_ref(), LISTING_MAX))
+        }
+    })
+}
