@@ -146,7 +146,7 @@ fn new_data_directory_is_logged_once() {
 fn protocol_max_outside_of_the_proposed_versions_is_refused_before_any_write() {
     let place = TestDir::new();
     for version in [1, 5, 99] {
-        place.write("held.toml", &format!("node.protocol_max = {version}"));
+        place.write("held.toml", format!("node.protocol_max = {version}"));
         let refused = run(&place, "quorate --config held.toml kv put o/n k v", 2);
         assert_mentions(&refused.err, "unset it on all nodes");
     }
