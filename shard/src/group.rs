@@ -5,5 +5,4 @@ pub(crate) mod group_query;
 pub(crate) mod occupancy;
 pub(crate) mod removal;
 pub(crate) mod state_limit;
-pub(crate) mod survey;
 pub(crate) mod world;

@@ -173,5 +173,5 @@ pub use store::shard::ShardView;
 #[doc(hidden)]
 pub use {
     group::group_query::KIND as GROUP_QUERY, group::occupancy::Occupancy,
-    group::occupancy::Occupied, group::survey::is_survey, store::jumps::JumpClock,
+    group::occupancy::Occupied, shards::survey::is_survey, store::jumps::JumpClock,
 };

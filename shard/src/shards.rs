@@ -1,5 +1,7 @@
 //! Looking up, listing and reading the shards of a machine.
 
+pub(crate) mod survey;
+
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -23,7 +25,6 @@ use crate::extension::Awaited;
 use crate::extension::extensions::Extensions;
 use crate::group::occupancy::Occupancy;
 use crate::group::state_limit::StateLimit;
-use crate::group::survey;
 use crate::group::world::{World, moving};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::state::extension::TypesExtension;

@@ -16,12 +16,12 @@ use super::moves::location::Location;
 use super::moves::mover::Mover;
 use crate::Kv;
 use crate::Refusal;
-use crate::group::survey;
 use crate::kv::KvReadError;
 use crate::kv::{OrgReadOptions, ReadOptions};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::moves::action::{Action, Listing, PAGE_BYTES_MAX};
 use crate::moves::apply::LISTING_MAX;
+use crate::shards::survey;
 use crate::state::wire::HAS_VALUES;
 use crate::store::routing::placement::Role;
 

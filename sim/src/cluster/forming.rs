@@ -130,6 +130,7 @@ impl Cluster<'_> {
         let own = self.process(machine_index)?.own.clone();
         let Some(node) = &self.machines[machine_index].node else { return Some(own) };
         let (groups, connected) = ([node.status()], self.connected(machine_index));
+        let own = Introduction { dialled: Some(connected.clone()), ..own };
         Some(own.with_state(&groups, connected, &self.forming().sites[machine_index].book))
     }
 

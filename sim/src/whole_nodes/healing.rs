@@ -92,6 +92,7 @@ impl Healing<'_, '_> {
                 let theirs = Introduction {
                     node: Some(*node),
                     replace_after: Some(2 * SILENCE),
+                    dialled: Some(running.clone()),
                     ..Introduction::default()
                 };
                 healer.hear(now, &theirs.with_state(groups, running.clone(), &self.cluster.book));

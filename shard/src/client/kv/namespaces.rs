@@ -12,9 +12,9 @@ use crate::client::kv::reads::{KvReadError, OrgReadOptions, ReadOptions};
 use crate::client::kv::results::{RulesDone, answered};
 use crate::extension::rules;
 use crate::group::removal;
-use crate::group::survey;
 use crate::group::{group_query, state_limit};
 use crate::kv::{KvError, NamespacePage, OrgPage, PinnedKv, Scan};
+use crate::shards::survey;
 
 impl Kv {
     /// Lists the organisations that have a namespace and follow `after`, in byte order.
