@@ -1,5 +1,6 @@
 //! The rules of the protocol versions before 6.
 
+use quorate_replicator::LogTime;
 use tokio::time::Instant;
 
 use crate::decoder::decode_all;
@@ -9,10 +10,10 @@ use crate::protocol::Request;
 /// Returns whether the node is alone with old data. Its history gets an id only with a write, which
 /// upgrades the data.
 pub(crate) async fn is_old_copy(link: &Link, deadline: Instant) -> bool {
-    let is_alone_with_data =
-        link.status().groups.first().is_some_and(|group| {
-            group.members.len() + group.learners.len() == 1 && group.applied > 0
-        });
+    // Only batches of frames advance the log time. A new Raft group has an entry without them.
+    let is_alone_with_data = link.status().groups.first().is_some_and(|group| {
+        group.members.len() + group.learners.len() == 1 && group.log_time > LogTime::ZERO
+    });
     if !is_alone_with_data || link.history_id.initialized() {
         return false;
     }

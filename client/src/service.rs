@@ -7,11 +7,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
-use quorate_replicator::Health;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
     Accepted, AdminError, BackupSourceError, Consistency, Cursor, GroupId, Handler, HandlerError,
-    NodeId, ReadError, Replicator, Scope, Status,
+    Health, NodeId, ReadError, Replicator, Scope, Status,
 };
 use quorate_shard::Shards;
 use quorate_shard::kv::KvReadError;

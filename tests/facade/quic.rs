@@ -4,11 +4,10 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::NodeBuilder;
 use quorate::kv::{KvReadError, PutOptions, ReadOptions};
 use quorate::{
-    Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeId, ReadError, ReplicatorExt as _,
-    Scope, ShardKey, SubscriptionEnd, builtin,
+    Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeBuilder, NodeId, ReadError,
+    ReplicatorExt as _, Scope, ShardKey, SubscriptionEnd, builtin,
 };
 use quorate_conformance::until_async;
 use quorate_transport_network::{Authority, Subject, Validity};

@@ -111,8 +111,8 @@ impl Upgrade {
     }
 
     /// Returns whether to propose a batch just to raise the protocol version. If the group waited
-    /// for a write, a member could fail meanwhile and block the upgrade. A single node waits
-    /// for a write, so that a look at old data does not upgrade it.
+    /// for a write, a member could fail meanwhile and block the upgrade. A single node waits for a
+    /// write, so that a look at old data does not upgrade it.
     #[inline]
     pub(crate) fn is_due(&self, current: ProtocolVersion, engine: &dyn Engine) -> bool {
         current < self.supported

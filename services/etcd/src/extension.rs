@@ -13,13 +13,12 @@ use crate::effort::Estimates;
 use crate::grace::{self, GRACE_KEY};
 use crate::head::{HEAD_KEY, Head, SWEEP_KEY};
 use crate::import::{self, IMPORT_KEY};
-use crate::legacy;
 use crate::limits::RENEWALS_MAX;
 use crate::meter::Meter;
 use crate::protocol::import::{IMPORT, IMPORTED};
 use crate::protocol::{self, Follow, KeyRange, Range, Summary};
 use crate::rows::{ATTACHED, KEYS, LEASES, META, TABLES, VERSIONS, Version};
-use crate::{events, leases, parts, read, sweep, txn};
+use crate::{events, leases, legacy, parts, read, sweep, txn};
 
 /// The extension that keeps key spaces. The standard state machine has it.
 #[derive(Clone, Copy, Debug, Default)]

@@ -10,11 +10,10 @@ use std::ops::RangeInclusive;
 
 use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table, envelope};
 
-use crate::legacy;
 use crate::limits::MS_MAX;
-use crate::protocol;
 use crate::row::{self, CLAIMS, COUNTERS, INTENTS, LEASES, LOCKS, Leased, QUEUE};
 use crate::row::{Details, Waiting};
+use crate::{legacy, protocol};
 
 /// Adds locks to every namespace. Register it on all nodes with
 /// [`ShardsBuilder::extension`](quorate_shard::ShardsBuilder::extension).

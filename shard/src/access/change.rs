@@ -21,8 +21,7 @@ use super::principal::ROOT;
 use super::right::Right;
 use super::wire::{Attributed, EDIT, REVOKE};
 use crate::envelope::denial::{Denial, DenialKind};
-use crate::legacy;
-use crate::{Refusal, envelope};
+use crate::{Refusal, envelope, legacy};
 
 type Whole<'a> = (&'a ByteString, &'a ByteString, bool);
 type Edit<'a> = (&'a ByteString, &'a ByteString, &'a ByteString, &'a ByteString, bool);

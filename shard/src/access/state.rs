@@ -16,9 +16,8 @@ use crate::access::runner;
 use crate::envelope::denial::{Denial, DenialKind};
 use crate::extension::idempotency::wire::Keyed;
 use crate::extension::permission::Permission;
-use crate::legacy;
 use crate::moves::action::is_move;
-use crate::{Refusal, envelope};
+use crate::{Refusal, envelope, legacy};
 
 /// Why a program refuses a policy with keys. This is never replicated.
 const NO_VERIFIER: &str = "the access policy has signing keys, but this program cannot verify \

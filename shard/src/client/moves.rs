@@ -14,8 +14,6 @@ use quorate_replicator::{GroupId, ShardKey};
 use super::moves::error::MoveError;
 use super::moves::location::Location;
 use super::moves::mover::Mover;
-use crate::Kv;
-use crate::Refusal;
 use crate::kv::KvReadError;
 use crate::kv::{OrgReadOptions, ReadOptions};
 use crate::limits::PAGE_KEYS_MAX;
@@ -24,6 +22,7 @@ use crate::moves::apply::LISTING_MAX;
 use crate::shards::survey;
 use crate::state::wire::HAS_VALUES;
 use crate::store::routing::placement::Role;
+use crate::{Kv, Refusal};
 
 /// Moves namespaces between groups. Once an access rule exists, every method needs
 /// [`Right::Admin`](crate::access::Right::Admin) on all namespaces.

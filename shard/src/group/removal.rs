@@ -10,11 +10,10 @@ use quorate_replicator::Outcomes;
 
 use crate::extension::extensions::Extensions;
 use crate::group::world::World;
-use crate::legacy;
 use crate::store::core::Core;
 use crate::store::deadline::Deadline;
 use crate::store::shard::{Shard, State};
-use crate::{Refusal, envelope};
+use crate::{Refusal, envelope, legacy};
 
 /// The kind of the operation, and the code of its refusals.
 pub(crate) const KIND: u16 = 131;

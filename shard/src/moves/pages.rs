@@ -5,9 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::action::{Cursor, PAGE_PIECES_MAX, Page, Piece};
-use crate::Refusal;
 use crate::extension::extensions::Extensions;
-use crate::legacy;
 use crate::limits::KEY_BYTES_MAX;
 use crate::rows::mark::Mark;
 use crate::rows::row::{HEADER_BYTES, Row};
@@ -18,6 +16,7 @@ use crate::store::layout::{self, CHANGES, Part, StoredChange, TABLE_MAX};
 use crate::store::routing::placement::Placement;
 use crate::store::rules_version;
 use crate::store::shard::{State, row_cost};
+use crate::{Refusal, legacy};
 
 /// The highest counter or time in a page. No valid one is close to overflowing.
 const NUMBER_MAX: u64 = u64::MAX / 4;

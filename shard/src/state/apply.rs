@@ -24,10 +24,9 @@ use crate::access::{Admission, Permission, SizeLimits};
 use crate::envelope::{self, decode_body, write_body};
 use crate::extension::idempotency::replies::Once;
 use crate::extension::transact::transact;
-use crate::legacy;
 use crate::store::core::Core;
 use crate::store::shard::{Shard, ShardView, State};
-use crate::{Refusal, ShardContext};
+use crate::{Refusal, ShardContext, legacy};
 
 /// One operation on one shard.
 pub(crate) struct TypeOperation<'a> {

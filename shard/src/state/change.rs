@@ -9,8 +9,7 @@ use super::outbox;
 use super::registry::Type;
 use super::row::{self, TABLE};
 use super::steps::Task;
-use crate::legacy;
-use crate::{Refusal, ShardContext};
+use crate::{Refusal, ShardContext, legacy};
 
 /// The pause before a deadline that its value has left in the past is handled again.
 const DEADLINE_PAUSE_MS: u64 = 100;

@@ -13,10 +13,9 @@ use super::panics::{catching, on_deep_stack};
 use super::recent_steps::RecentSteps;
 use super::steps::Steps;
 use super::stored::{self, Stored};
-use crate::envelope;
-use crate::legacy;
 use crate::store::layout;
 use crate::store::shard::Shard;
+use crate::{envelope, legacy};
 
 /// What the apply thread keeps about the types of its group.
 #[derive(Debug)]

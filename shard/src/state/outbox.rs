@@ -20,10 +20,9 @@ use super::context::Context;
 use super::effect_id::EffectId;
 use super::row::OUTBOX as TABLE;
 use crate::envelope::refusal::{OUTBOX_FULL_CODE, Refusal};
-use crate::legacy;
 use crate::limits::{EMITTED_BYTES_MAX, OUTBOX_EFFECTS_MAX};
 use crate::store::shard::ShardView;
-use crate::{RowView, ShardContext};
+use crate::{RowView, ShardContext, legacy};
 
 /// The most effects that one query returns, and that one operation removes.
 const PAGE_MAX: usize = 256;

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{LogTime, ReplicatorExt as _, ShardKey};
-use quorate_replicator::{ProposeError, SessionError};
+use quorate_replicator::{LogTime, ProposeError, ReplicatorExt as _, SessionError, ShardKey};
 
 use super::Kv;
 use crate::StateLimit;
