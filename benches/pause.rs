@@ -17,7 +17,7 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Env, Event, Frame, FrameId,
-    MonotonicClock, NodeId, Outcomes, Replicator, RestoreError, SessionId, ShardKey, StateMachine,
+    MonotonicClock, NodeId, Outcomes, Backend, RestoreError, SessionId, ShardKey, StateMachine,
 };
 use quorate_shard::{Shards, kv::Op};
 
@@ -152,7 +152,7 @@ async fn measure(put: Put) {
 
 /// Puts one key after the other.
 struct Client {
-    node: Arc<dyn Replicator>,
+    node: Arc<dyn Backend>,
     put: Put,
     shard: ShardKey,
     session: SessionId,
@@ -161,7 +161,7 @@ struct Client {
 }
 
 impl Client {
-    async fn open(node: &Arc<dyn Replicator>, put: Put, number: u64) -> Self {
+    async fn open(node: &Arc<dyn Backend>, put: Put, number: u64) -> Self {
         let session = SessionId::random().expect("the system has a random source");
         let shard = ShardKey::new("org", "ns").expect("the shard key is valid");
         let opened = node.propose(Frame::open_session(session, shard.clone()), CALL_TIMEOUT).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_replicator::{
     Clock, Durability, Env, Health, MonotonicClock, NodeId, OpenError, ReadError, Registry,
-    RegistryError, Replicator, SessionId, StateMachine, Transport,
+    RegistryError, Backend, SessionId, StateMachine, Transport,
 };
 use quorate_shard::state::Replicated;
 use quorate_shard::{Shards, ShardsBuilder};
@@ -200,8 +200,8 @@ impl NodeBuilder {
             })?;
         let staleness = self.config.limits.access_staleness_max;
         let waits = !self.config.node.open_within.is_zero();
-        let opened = self.open_replicator(Box::new(machine), Some(&shards), reports).await?;
-        owner.get_or_init(|| Arc::downgrade(&opened.replicator));
+        let opened = self.open_backend(Box::new(machine), Some(&shards), reports).await?;
+        owner.get_or_init(|| Arc::downgrade(&opened.backend));
         let node = Node::with_services(opened, shards, cooler, staleness)?;
         if waits {
             node.upgrade_types_if_alone().await;
@@ -240,7 +240,7 @@ impl NodeBuilder {
             .cloned();
         let staleness = self.config.limits.access_staleness_max;
         let waits = !self.config.node.open_within.is_zero();
-        let opened = self.open_replicator(machine, guards.as_ref(), Arc::default()).await?;
+        let opened = self.open_backend(machine, guards.as_ref(), Arc::default()).await?;
         let node = Node::without_services(opened, readers, guards, staleness)?;
         if waits {
             node.upgrade_types_if_alone().await;
@@ -249,7 +249,7 @@ impl NodeBuilder {
     }
 
     /// `shards` is the state of `machine` or the guards of its database.
-    async fn open_replicator(
+    async fn open_backend(
         self,
         machine: Box<dyn StateMachine>,
         shards: Option<&Shards>,
@@ -329,7 +329,7 @@ impl NodeBuilder {
             let kind = &config.driver.kind;
             let (table, location) = config.erased_table("driver", kind);
             let opened = registry.open(kind, table, env, machine).await;
-            let replicator = opened.map_err(|error| match (error, location) {
+            let backend = opened.map_err(|error| match (error, location) {
                 (RegistryError::Open(error), _) => NodeError::Open(error),
                 (RegistryError::Config { problem, .. }, Some(location)) => {
                     config.problem_at(location.span(), problem.trim()).into()
@@ -340,7 +340,7 @@ impl NodeBuilder {
                 // The driver keeps its data elsewhere, as on a simulated disk.
                 config.node.durability = Durability::Memory;
             }
-            let tasks = Tasks::new(&replicator, &reports);
+            let tasks = Tasks::new(&backend, &reports);
             // Only a node with a transport must store its revocations. Any other serves no client
             // until it has replayed its log, which contains them.
             if transport.is_some() {
@@ -360,7 +360,7 @@ impl NodeBuilder {
             let life = Life::start(
                 &config,
                 stage,
-                &replicator,
+                &backend,
                 transport.as_ref(),
                 shards,
                 &reports,
@@ -368,12 +368,12 @@ impl NodeBuilder {
             );
             #[cfg(all(feature = "raft", feature = "quic"))]
             let renewer = forming
-                .map(|it| it.start(&config, &replicator, Arc::clone(&life), &reports, &tasks));
-            let replicator = ready_or_close(replicator, &*clock, config.node.open_within).await?;
+                .map(|it| it.start(&config, &backend, Arc::clone(&life), &reports, &tasks));
+            let backend = ready_or_close(backend, &*clock, config.node.open_within).await?;
             #[cfg(feature = "quic")]
             life.settle(config.node.open_within).await;
             Ok(Opened {
-                replicator,
+                backend,
                 transport: transport.clone(),
                 clock,
                 reports,
@@ -414,21 +414,21 @@ fn reconcile_cluster(config: &mut Config, transport: &Arc<dyn Transport>) -> Res
     Ok(())
 }
 
-/// Waits until the replicator is ready, and closes it on failure.
+/// Waits until the backend is ready, and closes it on failure.
 async fn ready_or_close(
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     clock: &dyn Clock,
     within: Duration,
-) -> Result<Arc<dyn Replicator>, NodeError> {
+) -> Result<Arc<dyn Backend>, NodeError> {
     if within.is_zero() {
-        return Ok(replicator);
+        return Ok(backend);
     }
-    let Err(error) = wait_for_replay(&replicator, clock, within).await else {
-        return Ok(replicator);
+    let Err(error) = wait_for_replay(&backend, clock, within).await else {
+        return Ok(backend);
     };
-    let status = replicator.status();
+    let status = backend.status();
     // `error` already describes the failure, and even a failed close releases the directory.
-    let _ = replicator.close().await;
+    let _ = backend.close().await;
     Err(match error {
         ReadError::Timeout => {
             let progress = status.groups.first().map(|group| (group.applied, group.committed));

@@ -1,4 +1,4 @@
-//! Orderly shutdown of a node: end its locks, transfer its leadership, close its replicator.
+//! Orderly shutdown of a node: end its locks, transfer its leadership, close its backend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Waker};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_lock::Locks;
 use quorate_replicator::{
-    AdminError, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Replicator,
+    AdminError, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Backend,
     Role, Transport, join_unordered,
 };
 
@@ -43,27 +43,27 @@ pub(crate) enum LastCheckpoint {
 
 /// Closes a node. It spawns no task and sets no timer, so that it works on any thread.
 pub(crate) async fn close(
-    replicator: &dyn Replicator,
+    backend: &dyn Backend,
     transport: Option<&dyn Transport>,
     locks: Option<&Locks>,
     clock: &dyn Clock,
     last_checkpoint: Option<LastCheckpoint>,
 ) -> Result<CloseReport, CloseError> {
     let deadline = clock.now().saturating_add(PREPARE_TIMEOUT);
-    let mut if_cancelled = CloseOnDrop(Some(replicator));
+    let mut if_cancelled = CloseOnDrop(Some(backend));
     if let Some(locks) = locks {
         // A node that has stopped cannot release anything.
-        let is_running = is_running(&replicator.health());
+        let is_running = is_running(&backend.health());
         locks.close(if is_running { LOCKS_TIMEOUT } else { Duration::ZERO }).await;
     }
     let transfers = match transport {
-        Some(transport) => hand_over(replicator, transport, clock, deadline).await,
+        Some(transport) => hand_over(backend, transport, clock, deadline).await,
         None => BTreeMap::new(),
     };
-    let checkpoint = match last_checkpoint.filter(|_| is_running(&replicator.health())) {
-        Some(LastCheckpoint::Required) => replicator.checkpoint(CHECKPOINT_TIMEOUT).await,
+    let checkpoint = match last_checkpoint.filter(|_| is_running(&backend.health())) {
+        Some(LastCheckpoint::Required) => backend.checkpoint(CHECKPOINT_TIMEOUT).await,
         Some(LastCheckpoint::WithQuorum) => {
-            if let Err(error) = checkpoint_with_quorum(replicator, transport).await {
+            if let Err(error) = checkpoint_with_quorum(backend, transport).await {
                 tracing::warn!(
                     "the node closes without a last checkpoint, so its next start may not notice \
                      a dropped field: {error}"
@@ -74,7 +74,7 @@ pub(crate) async fn close(
         None => Ok(()),
     };
     if_cancelled.0 = None;
-    replicator.close().await?;
+    backend.close().await?;
     match checkpoint {
         // Another call has closed the node.
         Ok(()) | Err(AdminError::Closed) => Ok(CloseReport { transfers }),
@@ -88,14 +88,14 @@ pub(crate) async fn close(
 /// Waits for a checkpoint as long as the node has room for it, and reaches the peers that must
 /// confirm it. Each attempt gets twice the time of the last, because it asks for a later index.
 async fn checkpoint_with_quorum(
-    replicator: &dyn Replicator,
+    backend: &dyn Backend,
     transport: Option<&dyn Transport>,
 ) -> Result<(), AdminError> {
     let (mut within, mut left) = (PREPARE_TIMEOUT, CHECKPOINT_TIMEOUT);
     loop {
-        let stored = replicator.checkpoint(within).await;
+        let stored = backend.checkpoint(within).await;
         left -= within;
-        let (status, peers) = (replicator.status(), transport.map(Transport::peers));
+        let (status, peers) = (backend.status(), transport.map(Transport::peers));
         let is_up = |node| {
             node == status.node || peers.iter().any(|it| it.contains(&(node, PeerState::Connected)))
         };
@@ -114,21 +114,21 @@ pub(crate) fn is_running(health: &Health) -> bool {
     !matches!(health, Health::Closed | Health::Faulted { .. })
 }
 
-/// Starts to close the replicator if the caller cancels during the earlier steps.
-struct CloseOnDrop<'a>(Option<&'a dyn Replicator>);
+/// Starts to close the backend if the caller cancels during the earlier steps.
+struct CloseOnDrop<'a>(Option<&'a dyn Backend>);
 
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(replicator) = self.0 {
-            // `Replicator::close` continues after its future is dropped.
-            let _ = replicator.close().as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        if let Some(backend) = self.0 {
+            // `Backend::close` continues after its future is dropped.
+            let _ = backend.close().as_mut().poll(&mut Context::from_waker(Waker::noop()));
         }
     }
 }
 
 /// Transfers all groups that the node leads. Each round tries one more successor for each group.
 async fn hand_over(
-    replicator: &dyn Replicator,
+    backend: &dyn Backend,
     transport: &dyn Transport,
     clock: &dyn Clock,
     deadline: Duration,
@@ -136,7 +136,7 @@ async fn hand_over(
     let mut outcomes = BTreeMap::new();
     let mut tried = BTreeSet::new();
     loop {
-        let (status, peers) = (replicator.status(), transport.peers());
+        let (status, peers) = (backend.status(), transport.peers());
         let left = deadline.saturating_sub(clock.now());
         let mut round = Vec::new();
         for group in &status.groups {
@@ -154,7 +154,7 @@ async fn hand_over(
             // A peer that has just crashed still counts as connected: keep time for the next one.
             let within = if untried.len() > 1 { left / 2 } else { left };
             tried.insert((id, to));
-            round.push(async move { (id, replicator.transfer(id, to, within).await.map(|()| to)) });
+            round.push(async move { (id, backend.transfer(id, to, within).await.map(|()| to)) });
         }
         if round.is_empty() {
             return outcomes;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_replicator::{Durability, Replicator};
+use quorate_replicator::{Durability, Backend};
 use quorate_shard::{ColdFile, ColdLimits, Shards, ShardsBuilder};
 use quorate_storage::{Disk as _, DiskFile, OpenMode, RealDisk};
 
@@ -22,7 +22,7 @@ const FILE_NAME: &str = "cold.tmp";
 const RESERVED_BYTES: u64 = 256 << 20;
 
 /// The node that shares out the disk, once it is open.
-pub(crate) type DiskOwner = Arc<OnceLock<Weak<dyn Replicator>>>;
+pub(crate) type DiskOwner = Arc<OnceLock<Weak<dyn Backend>>>;
 
 /// The longest time between two checks of the memory limit.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ mod troubles;
 use std::sync::Arc;
 
 use quorate_driver_raft::forming::{AddressBook, founder_ids};
-use quorate_replicator::{Bytes, Durability, NodeId, OpenError, Replicator, Transport};
+use quorate_replicator::{Bytes, Durability, NodeId, OpenError, Backend, Transport};
 use quorate_transport_network::Introductions;
 
 pub(crate) use renewer::Renewer;
@@ -124,7 +124,7 @@ impl Forming {
     pub(crate) fn start(
         self,
         config: &Config,
-        replicator: &Arc<dyn Replicator>,
+        backend: &Arc<dyn Backend>,
         life: Arc<Life>,
         reports: &Arc<Reports>,
         tasks: &Tasks,
@@ -132,7 +132,7 @@ impl Forming {
         let Self { network, settings, book, .. } = self;
         let renewer = Arc::new(Renewer::new(&settings, &network, reports));
         network.spawn(tasks.guard(Arc::clone(&renewer).run()));
-        let tender = Arc::new(Tender::new(settings, book, &network, replicator, life));
+        let tender = Arc::new(Tender::new(settings, book, &network, backend, life));
         network.answer_introductions(Arc::clone(&tender) as _);
         let (addresses, founding) =
             (StartFile::new(config, ADDRESSES), BoundFile::new(config, FOUNDING));

@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
 
-use quorate_replicator::{Event, EventStream, GroupId, NodeId, Replicator};
+use quorate_replicator::{Event, EventStream, GroupId, NodeId, Backend};
 
 use crate::close::is_running;
 
@@ -35,7 +35,7 @@ pub struct Leadership {
 /// ```
 pub struct LeadershipWatch {
     node: NodeId,
-    replicator: Weak<dyn Replicator>,
+    backend: Weak<dyn Backend>,
     group: GroupId,
     /// `None` once the node has closed.
     events: Option<EventStream>,
@@ -43,13 +43,13 @@ pub struct LeadershipWatch {
 }
 
 impl LeadershipWatch {
-    pub(crate) fn new(replicator: &Arc<dyn Replicator>, group: GroupId) -> Option<Self> {
-        let status = replicator.status();
+    pub(crate) fn new(backend: &Arc<dyn Backend>, group: GroupId) -> Option<Self> {
+        let status = backend.status();
         status.groups.iter().any(|it| it.group == group).then(|| Self {
             node: status.node,
-            replicator: Arc::downgrade(replicator),
+            backend: Arc::downgrade(backend),
             group,
-            events: Some(replicator.events()),
+            events: Some(backend.events()),
             reported: None,
         })
     }
@@ -80,9 +80,9 @@ impl LeadershipWatch {
     }
 
     fn known(&self) -> Option<Leadership> {
-        let replicator = self.replicator.upgrade()?;
-        let group = replicator.group_status(self.group)?;
-        let leader = group.leader.filter(|_| is_running(&replicator.health()))?;
+        let backend = self.backend.upgrade()?;
+        let group = backend.group_status(self.group)?;
+        let leader = group.leader.filter(|_| is_running(&backend.health()))?;
         Some(Leadership { leader: Some(leader), is_leader: leader == self.node, term: group.term })
     }
 }

@@ -19,7 +19,7 @@
 //! - [`Node::kv`], [`Node::locks`] and [`Node::event_store`] are complete services.
 //! - [`state`] replicates a Rust type of your own, and [`database`] a database of your own.
 //! - [`found_cluster`] configures several nodes and a client, which talk over QUIC.
-//! - [`Node::replicator`] is the trait [`Replicator`], on which all of these are built.
+//! - [`Node::backend`] is the trait [`Backend`], on which all of these are built.
 //!
 //! ```
 //! use quorate::kv::{PutOptions, ReadOptions};
@@ -61,7 +61,7 @@
 //! [`ClientConfig`], [`ClientTransport`], [`read_signing_key`], [`tls`] |
 //! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`],
 //! [`etcd`], [`access`], [`moves`], [`ndjson`] |
-//! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`],
+//! | propose | [`Backend`], [`BackendExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`],
 //! [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
 //! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`],
 //! [`Position`], [`LogTime`] |

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_client::{LifeCycle, Stage};
 use quorate_replicator::{
     Consistency, Durability, GroupStatus, Health, NodeId, OpenError, Position, ReadError,
-    Replicator, ReplicatorExt as _, Session, Status, Transport, join_unordered,
+    Backend, BackendExt as _, Session, Status, Transport, join_unordered,
 };
 use quorate_shard::Shards;
 use quorate_shard::access::{Access, Caller, Policy, Right};
@@ -55,7 +55,7 @@ pub(crate) struct Life {
     pub(crate) cycle: LifeCycle,
     stages: Mutex<Stages>,
     /// Weak, so that a dropped node stops.
-    replicator: Weak<dyn Replicator>,
+    backend: Weak<dyn Backend>,
     /// Knows the addresses of the members, if the transport is `quic` or `tcp`.
     network: Option<Weak<Network>>,
     /// Without a transport, the node has no peers, and its runtime may have no timers.
@@ -73,19 +73,19 @@ impl Life {
     pub(crate) fn start(
         config: &Config,
         Stored { text, had_data }: Stored,
-        replicator: &Arc<dyn Replicator>,
+        backend: &Arc<dyn Backend>,
         transport: Option<&Arc<dyn Transport>>,
         shards: Option<&Shards>,
         reports: &Arc<Reports>,
         tasks: &Tasks,
     ) -> Arc<Self> {
-        let (file, status) = (BoundFile::new(config, FILE), replicator.status());
+        let (file, status) = (BoundFile::new(config, FILE), backend.status());
         let is_joiner =
             config.cluster.has_secret() && !config.node.founders.contains(&config.node.id);
         let life = Arc::new(Self {
             cycle: LifeCycle::new(Stage::CatchingUp),
             stages: Mutex::new(Stages::new(text.as_deref(), had_data && is_listed(&status))),
-            replicator: Arc::downgrade(replicator),
+            backend: Arc::downgrade(backend),
             network: transport.and_then(crate::network::transport).as_ref().map(Arc::downgrade),
             has_transport: transport.is_some(),
             shards: shards.cloned(),
@@ -146,9 +146,9 @@ impl Life {
     /// Waits until the log is replayed, and marks the node as caught up. Without peers, the log has
     /// all access rules and revocations. This needs no timer from the runtime.
     async fn catch_up_alone(&self, within: Duration) {
-        let Some(replicator) = self.replicator.upgrade() else { return };
-        for shard in replicator.shard_of_each_active_group() {
-            let passed = replicator.read_barrier(&shard, Consistency::Linearizable, within).await;
+        let Some(backend) = self.backend.upgrade() else { return };
+        for shard in backend.shard_of_each_active_group() {
+            let passed = backend.read_barrier(&shard, Consistency::Linearizable, within).await;
             if !has_answered(&passed) {
                 return;
             }
@@ -156,7 +156,7 @@ impl Life {
         self.handle(Event::CaughtUp(Observation::default()));
     }
 
-    /// Runs until the replicator is gone.
+    /// Runs until the backend is gone.
     async fn live(&self) -> Option<()> {
         let mut catching_up = std::pin::pin!(self.catch_up());
         while timeout(INTERVALS[0], &mut catching_up).await.is_err() {
@@ -167,7 +167,7 @@ impl Life {
             let is_settled = self.stages().is_settled();
             sleep(INTERVALS[usize::from(is_settled || self.has_ended())]).await;
             // The health is cheaper than the status of all groups.
-            let is_usual = is_settled && self.replicator.upgrade()?.health() == Health::Ready;
+            let is_usual = is_settled && self.backend.upgrade()?.health() == Health::Ready;
             let seen = if is_usual { Observation::default() } else { self.observe()? };
             self.handle(Event::Observed(seen));
         }
@@ -191,7 +191,7 @@ impl Life {
     }
 
     fn observe(&self) -> Option<Observation> {
-        Some(self.observation_of(&self.replicator.upgrade()?.status()))
+        Some(self.observation_of(&self.backend.upgrade()?.status()))
     }
 
     fn observation_of(&self, status: &Status) -> Observation {
@@ -216,12 +216,12 @@ impl Life {
     /// Completes when the node has the rules and revocations from before its start.
     async fn catch_up(&self) -> Option<()> {
         loop {
-            let replicator = self.replicator.upgrade()?;
-            let passed = barriers(&replicator).await;
+            let backend = self.backend.upgrade()?;
+            let passed = barriers(&backend).await;
             // Each group has all revocations, so one without a quorum need not hold up a member.
             let has_rules = self.cycle.stage().admits(false) || passed.iter().all(has_answered);
             if has_rules && passed.iter().any(Result::is_ok) {
-                match self.grant_admin(replicator).await {
+                match self.grant_admin(backend).await {
                     Ok(()) => return Some(()),
                     Err(error) => {
                         tracing::warn!("cannot make the rule for cluster.admin yet: {error}")
@@ -235,7 +235,7 @@ impl Life {
 
     /// Waits until each group has applied or dropped the rules that its log had at the start.
     async fn await_expected_policy(&self) -> Option<()> {
-        while !barriers(&self.replicator.upgrade()?).await.iter().all(Result::is_ok) {
+        while !barriers(&self.backend.upgrade()?).await.iter().all(Result::is_ok) {
             sleep(INTERVALS[1]).await;
         }
         self.shards.as_ref().map(Shards::stop_expecting_policy)
@@ -248,11 +248,11 @@ impl Life {
     }
 
     /// Makes the first rule, before any client is served.
-    async fn grant_admin(&self, replicator: Arc<dyn Replicator>) -> Result<(), Error> {
+    async fn grant_admin(&self, backend: Arc<dyn Backend>) -> Result<(), Error> {
         let Some(shards) = self.shards.as_ref().filter(|_| self.lacks_first_rule()) else {
             return Ok(());
         };
-        let session = Session::new(Arc::new(Caller::embedded(replicator, shards)))?;
+        let session = Session::new(Arc::new(Caller::embedded(backend, shards)))?;
         let grant = |policy: &mut Policy| match policy.is_enforced() {
             false => policy.grant(&self.admin, "*".parse()?, &[Right::Admin]),
             true => Ok(()),
@@ -290,9 +290,9 @@ impl Life {
 }
 
 /// Tries a linearizable barrier in each group.
-async fn barriers(replicator: &Arc<dyn Replicator>) -> Vec<Result<Position, ReadError>> {
-    let shards = replicator.shard_of_each_active_group();
-    let barrier = |it| replicator.read_barrier(it, Consistency::Linearizable, ATTEMPT_TIMEOUT);
+async fn barriers(backend: &Arc<dyn Backend>) -> Vec<Result<Position, ReadError>> {
+    let shards = backend.shard_of_each_active_group();
+    let barrier = |it| backend.read_barrier(it, Consistency::Linearizable, ATTEMPT_TIMEOUT);
     join_unordered(shards.iter().map(barrier).collect()).await
 }
 

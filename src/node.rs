@@ -24,7 +24,7 @@ use quorate_events::EventStore;
 use quorate_lock::Locks;
 use quorate_replicator::own_disk::Readers;
 use quorate_replicator::{
-    Clock, Consistency, GroupStatus, ReadError, Replicator, ReplicatorExt as _, Session, Transport,
+    Clock, Consistency, GroupStatus, ReadError, Backend, BackendExt as _, Session, Transport,
 };
 use quorate_shard::access::Caller;
 use quorate_shard::state::TypeStatus;
@@ -67,7 +67,7 @@ use crate::tasks::Tasks;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Node<S: ?Sized = Namespaces> {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     transport: Option<Arc<dyn Transport>>,
     clock: Arc<dyn Clock>,
     /// Numbers the frames of [`frame`](Self::frame).
@@ -107,7 +107,7 @@ pub struct Namespaces {
 
 /// The parts of an open node that do not depend on its state machine.
 pub(crate) struct Opened {
-    pub(crate) replicator: Arc<dyn Replicator>,
+    pub(crate) backend: Arc<dyn Backend>,
     pub(crate) transport: Option<Arc<dyn Transport>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) reports: Arc<Reports>,
@@ -129,33 +129,33 @@ impl Node<()> {
         guards: Option<Shards>,
         access_staleness_max: Duration,
     ) -> Result<Self, NodeError> {
-        let Opened { mut replicator, transport, clock, reports, .. } = opened;
+        let Opened { mut backend, transport, clock, reports, .. } = opened;
         let (mut database, mut activator) = (None, None);
         if let Some(guards) = &guards {
-            replicator = Arc::new(Caller::embedded(replicator, guards));
+            backend = Arc::new(Caller::embedded(backend, guards));
         }
-        let kv = guards.as_ref().map(|guards| new_kv(&replicator, guards)).transpose()?;
+        let kv = guards.as_ref().map(|guards| new_kv(&backend, guards)).transpose()?;
         if let Some(((readers, guards), kv)) = readers.zip(guards.as_ref()).zip(kv.clone()) {
-            let queries = Arc::new(LocalQueries::new(Arc::clone(&replicator), readers));
+            let queries = Arc::new(LocalQueries::new(Arc::clone(&backend), readers));
             database = Some(Arc::new(database::Link { kv, queries }));
             let (kv, report) =
-                (new_kv(&replicator, guards)?, reports.of(ProblemKind::TypeNotActive));
+                (new_kv(&backend, guards)?, reports.of(ProblemKind::TypeNotActive));
             activator = Some(Activator::start(kv, report));
         } else if let Some(store) = guards.as_ref().filter(|it| !it.types().is_empty()) {
             activator = Some(Activator::start(
-                new_kv(&replicator, store)?,
+                new_kv(&backend, store)?,
                 reports.of(ProblemKind::TypeNotActive),
             ));
         }
         let problems = Arc::new(Problems {
-            replicator: Arc::clone(&replicator),
+            backend: Arc::clone(&backend),
             transport: transport.clone(),
             shards: guards,
             reports,
         });
         Ok(Self {
-            session: Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?,
-            replicator,
+            session: Session::new(Arc::clone(&backend)).map_err(NodeError::Random)?,
+            backend,
             transport,
             clock,
             database,
@@ -179,26 +179,26 @@ impl Node<()> {
 }
 
 impl Node<Namespaces> {
-    /// Starts the built-in services on `shards`, the state of the replicator's state machine.
+    /// Starts the built-in services on `shards`, the state of the backend's state machine.
     pub(crate) fn with_services(
         opened: Opened,
         shards: Shards,
         cooler: Option<Cooler>,
         access_staleness_max: Duration,
     ) -> Result<Self, NodeError> {
-        let Opened { replicator, transport, clock, reports, .. } = opened;
-        let replicator: Arc<dyn Replicator> = Arc::new(Caller::embedded(replicator, &shards));
-        let kv = new_kv(&replicator, &shards)?;
+        let Opened { backend, transport, clock, reports, .. } = opened;
+        let backend: Arc<dyn Backend> = Arc::new(Caller::embedded(backend, &shards));
+        let kv = new_kv(&backend, &shards)?;
         let locks = Locks::new(kv.clone()).map_err(NodeError::Random)?;
         let event_store = EventStore::new(kv.clone());
         let mut activator = None;
         if !shards.types().is_empty() {
             // Its own session ends with the task.
-            let kv = new_kv(&replicator, &shards)?;
+            let kv = new_kv(&backend, &shards)?;
             activator = Some(Activator::start(kv, reports.of(ProblemKind::TypeNotActive)));
         }
         let problems = Arc::new(Problems {
-            replicator: Arc::clone(&replicator),
+            backend: Arc::clone(&backend),
             transport: transport.clone(),
             shards: Some(shards.clone()),
             reports,
@@ -207,8 +207,8 @@ impl Node<Namespaces> {
         problems.reports.measurements.set("accounts", Arc::new(measure_accounts(shards.clone())));
         let state = Namespaces { kv, locks: locks.clone(), event_store, shards };
         Ok(Self {
-            session: Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?,
-            replicator,
+            session: Session::new(Arc::clone(&backend)).map_err(NodeError::Random)?,
+            backend,
             transport,
             clock,
             locks: Some(locks),
@@ -242,7 +242,7 @@ impl<S: ?Sized> Node<S> {
         };
         if let Some(activator) = &self.activator
             && self.problems.shards.iter().flat_map(Shards::types).any(|it| is_outdated(&it))
-            && self.replicator.status().groups.iter().all(is_alone)
+            && self.backend.status().groups.iter().all(is_alone)
         {
             activator.settled().await;
         }
@@ -263,7 +263,7 @@ const fn is_alone(group: &GroupStatus) -> bool {
 
 impl<S: ?Sized> Drop for Node<S> {
     fn drop(&mut self) {
-        // Break the reference cycle between client service, replicator and transport.
+        // Break the reference cycle between client service, backend and transport.
         #[cfg(feature = "quic")]
         if let Ok(network) = self.network() {
             network.refuse_clients();
@@ -274,28 +274,28 @@ impl<S: ?Sized> Drop for Node<S> {
 impl<S: fmt::Debug + ?Sized> fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node")
-            .field("replicator", &self.replicator)
+            .field("backend", &self.backend)
             .field("state", &&self.state)
             .finish()
     }
 }
 
 /// Creates a client with a session of its own.
-fn new_kv(replicator: &Arc<dyn Replicator>, shards: &Shards) -> Result<Kv, NodeError> {
-    let session = Session::new(Arc::clone(replicator)).map_err(NodeError::Random)?;
+fn new_kv(backend: &Arc<dyn Backend>, shards: &Shards) -> Result<Kv, NodeError> {
+    let session = Session::new(Arc::clone(backend)).map_err(NodeError::Random)?;
     Ok(Kv::new(Arc::new(session), shards))
 }
 
 /// Waits until all previously accepted frames are applied. Read barriers avoid polling for this.
 pub(crate) async fn wait_for_replay(
-    replicator: &Arc<dyn Replicator>,
+    backend: &Arc<dyn Backend>,
     clock: &dyn Clock,
     within: Duration,
 ) -> Result<(), ReadError> {
     let deadline = clock.now().saturating_add(within);
-    for shard in replicator.shard_of_each_active_group() {
+    for shard in backend.shard_of_each_active_group() {
         let left = deadline.saturating_sub(clock.now());
-        replicator.read_barrier(&shard, Consistency::Linearizable, left).await?;
+        backend.read_barrier(&shard, Consistency::Linearizable, left).await?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::SystemTime;
 
 use quorate_replicator::limits::SESSIONS_MAX;
-use quorate_replicator::{BackupMetrics, Metrics, Problem, Replicator, Status, Transport, Voting};
+use quorate_replicator::{BackupMetrics, Metrics, Problem, Backend, Status, Transport, Voting};
 use quorate_shard::{Shards, StateLimit};
 
 use crate::disk_shortage;
@@ -82,7 +82,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The parts of a node that can have a problem.
 #[derive(Debug)]
 pub(crate) struct Problems {
-    pub(crate) replicator: Arc<dyn Replicator>,
+    pub(crate) backend: Arc<dyn Backend>,
     #[cfg_attr(
         not(feature = "quic"),
         allow(dead_code, reason = "only the network has certificates")
@@ -96,7 +96,7 @@ pub(crate) struct Problems {
 impl Problems {
     /// Returns at most one problem of each kind, those that block writes first.
     pub(crate) fn find(&self, status: &Status) -> Vec<Problem> {
-        let (shards, metrics) = (self.shards.as_ref(), self.replicator.metrics());
+        let (shards, metrics) = (self.shards.as_ref(), self.backend.metrics());
         let observed = [
             shards.and_then(moves),
             shards.and_then(|shards| state(&shards.state_limits())),
@@ -176,7 +176,7 @@ impl Problems {
 #[cfg(feature = "quic")]
 impl quorate_client::ProblemSource for Problems {
     fn problems(&self) -> Vec<Problem> {
-        self.find(&self.replicator.status())
+        self.find(&self.backend.status())
     }
 }
 

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::Poll;
 
-use quorate_replicator::Replicator;
+use quorate_replicator::Backend;
 use tokio::task::JoinSet;
 
 use crate::problems::Reports;
@@ -14,14 +14,14 @@ use crate::problems::Reports;
 #[derive(Debug)]
 pub(crate) struct Tasks {
     running: Mutex<JoinSet<()>>,
-    replicator: Weak<dyn Replicator>,
+    backend: Weak<dyn Backend>,
     reports: Arc<Reports>,
 }
 
 impl Tasks {
-    pub(crate) fn new(replicator: &Arc<dyn Replicator>, reports: &Arc<Reports>) -> Self {
-        let (replicator, reports) = (Arc::downgrade(replicator), Arc::clone(reports));
-        Self { running: Mutex::default(), replicator, reports }
+    pub(crate) fn new(backend: &Arc<dyn Backend>, reports: &Arc<Reports>) -> Self {
+        let (backend, reports) = (Arc::downgrade(backend), Arc::clone(reports));
+        Self { running: Mutex::default(), backend, reports }
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -34,7 +34,7 @@ impl Tasks {
         &self,
         task: T,
     ) -> impl Future<Output = ()> + use<T> {
-        let (replicator, reports) = (Weak::clone(&self.replicator), Arc::clone(&self.reports));
+        let (backend, reports) = (Weak::clone(&self.backend), Arc::clone(&self.reports));
         let mut task = Box::pin(task);
         let outcome = poll_fn(move |context| {
             match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))) {
@@ -51,9 +51,9 @@ impl Tasks {
             let cause = format!("a background task has panicked: {message}");
             tracing::error!(target: "quorate::fault", "the node stops, because {cause}");
             reports.fault.get_or_init(|| cause);
-            if let Some(replicator) = replicator.upgrade() {
+            if let Some(backend) = backend.upgrade() {
                 // `Node::close` reports the outcome.
-                let _ = replicator.close().await;
+                let _ = backend.close().await;
             }
         }
     }
@@ -80,7 +80,7 @@ mod tests {
         let mut config = Config::default();
         config.node.durability = Durability::Memory;
         let (node, reports) = (Node::open(config).await.unwrap(), Arc::default());
-        let tasks = Tasks::new(node.replicator(), &reports);
+        let tasks = Tasks::new(node.backend(), &reports);
         tasks.guard(async {}).await;
         assert_eq!(node.status().health, Health::Ready);
 

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use quorate::{BackupHead, BackupRequest, BackupSource, Consistency, Replicator};
+use quorate::{BackupHead, BackupRequest, BackupSource, Consistency, Backend};
 use quorate_objects::StoreError;
 use tokio::task::{JoinError, JoinSet};
 
@@ -67,7 +67,7 @@ impl Repository {
     /// that were written.
     pub async fn backup(
         &self,
-        node: &dyn Replicator,
+        node: &dyn Backend,
         options: &BackupOptions,
     ) -> Result<Created, BackupError> {
         let mut lease = Lease::acquire(self, BACKUP).await?;
@@ -78,7 +78,7 @@ impl Repository {
 
     async fn create(
         &self,
-        node: &dyn Replicator,
+        node: &dyn Backend,
         options: &BackupOptions,
         lease: &mut Lease<'_>,
     ) -> Result<Created, BackupError> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Consistency, Decision, Frame, FrameId, ProposeError, Replicator, SessionId, ShardKey, Signer,
+    Consistency, Decision, Frame, FrameId, ProposeError, Backend, SessionId, ShardKey, Signer,
 };
 use tokio::task::JoinSet;
 
@@ -52,7 +52,7 @@ pub(crate) struct Clients(Vec<Client>);
 
 #[derive(Debug)]
 struct Client {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     shard: ShardKey,
     session: SessionId,
     signer: Option<Signer>,
@@ -64,16 +64,16 @@ struct Client {
 impl Clients {
     /// Opens `count` clients with their sessions, assigned to `targets` round-robin.
     pub(crate) async fn open(
-        targets: &[(Arc<dyn Replicator>, ShardKey)],
+        targets: &[(Arc<dyn Backend>, ShardKey)],
         machine: Machine,
         count: usize,
         call: Call,
     ) -> Self {
         let mut opening = JoinSet::new();
-        for (client, (replicator, shard)) in (0..).zip(targets.iter().cycle().take(count).cloned())
+        for (client, (backend, shard)) in (0..).zip(targets.iter().cycle().take(count).cloned())
         {
             opening.spawn(async move {
-                let signer = replicator.signer().expect("the system has a random source");
+                let signer = backend.signer().expect("the system has a random source");
                 let session = match &signer {
                     Some(signer) => signer.session(),
                     None => SessionId::random().expect("the system has a random source"),
@@ -81,14 +81,14 @@ impl Clients {
                 if !matches!(call, Call::Read) {
                     let open = match &signer {
                         Some(signer) => signer
-                            .open_session(&shard, &replicator.status())
+                            .open_session(&shard, &backend.status())
                             .expect("the system has a random source"),
                         None => Frame::open_session(session, shard.clone()),
                     };
-                    accepted(replicator.propose(open, CALL_TIMEOUT).await);
+                    accepted(backend.propose(open, CALL_TIMEOUT).await);
                 }
                 let payloads = Payloads::new(machine, client);
-                Client { replicator, shard, session, signer, serial: 1, payloads, call }
+                Client { backend, shard, session, signer, serial: 1, payloads, call }
             });
         }
         Self(opening.join_all().await)
@@ -97,9 +97,9 @@ impl Clients {
     /// Closes the unsigned sessions, so that they do not affect the next benchmark of the cluster.
     pub(crate) async fn close_sessions(self) {
         let mut closing = JoinSet::new();
-        for Client { replicator, shard, session, .. } in self.0 {
+        for Client { backend, shard, session, .. } in self.0 {
             let close = Frame::close_session(session, shard);
-            closing.spawn(async move { accepted(replicator.propose(close, CALL_TIMEOUT).await) });
+            closing.spawn(async move { accepted(backend.propose(close, CALL_TIMEOUT).await) });
         }
         closing.join_all().await;
     }
@@ -130,18 +130,18 @@ impl Client {
             Call::One => {
                 let mut frame = self.frame(settled);
                 self.sign(std::slice::from_mut(&mut frame));
-                accepted(self.replicator.propose(frame, CALL_TIMEOUT).await);
+                accepted(self.backend.propose(frame, CALL_TIMEOUT).await);
             }
             Call::Many(count) => {
                 let mut frames: Vec<_> = (0..count).map(|_| self.frame(settled)).collect();
                 self.sign(&mut frames);
-                let decided = self.replicator.propose_many(frames, CALL_TIMEOUT).await;
+                let decided = self.backend.propose_many(frames, CALL_TIMEOUT).await;
                 let decisions = decided.expect("the call succeeds");
                 assert_eq!(decisions.len(), count);
                 decisions.into_iter().for_each(|decision| accepted(Ok(decision)));
             }
             Call::Read => {
-                let read = self.replicator.read_barrier(
+                let read = self.backend.read_barrier(
                     &self.shard,
                     Consistency::Linearizable,
                     CALL_TIMEOUT,

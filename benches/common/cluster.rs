@@ -12,7 +12,7 @@ use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Driver, Durability, GroupId, NodeId, Replicator, Session, ShardKey, StateMachine,
+    Driver, Durability, GroupId, NodeId, Backend, Session, ShardKey, StateMachine,
 };
 use tempfile::TempDir;
 
@@ -77,7 +77,7 @@ pub(crate) fn target_directory() -> PathBuf {
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) disks: Vec<Arc<CountingDisk>>,
-    nodes: Vec<Arc<dyn Replicator>>,
+    nodes: Vec<Arc<dyn Backend>>,
     spec: Spec,
     _directory: TempDir,
 }
@@ -172,7 +172,7 @@ impl Cluster {
     }
 
     /// Returns the index and the handle of the first group's leader.
-    pub(crate) async fn first_leader(&self) -> (usize, Arc<dyn Replicator>) {
+    pub(crate) async fn first_leader(&self) -> (usize, Arc<dyn Backend>) {
         let index = self.leaders().await[0];
         (index, Arc::clone(&self.nodes[index]))
     }

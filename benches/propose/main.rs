@@ -1,5 +1,5 @@
 //! End-to-end benchmarks of each driver, transport and durability: closed-loop proposals to the
-//! leader through `Arc<dyn Replicator>`. All nodes run in this process.
+//! leader through `Arc<dyn Backend>`. All nodes run in this process.
 //!
 //! Each client is a task with its own session and one call in flight. Each call settles the
 //! previous one. After criterion's output, a table shows for the same samples the process's CPU

@@ -3,14 +3,14 @@
 //! ```text
 //!   lane --------+                 +-- AuthorizedReads ------> Applied
 //!                +-- Authorizer ---+            Rights
-//!   HTTP route --+                 +-- AuthorizedReplicator --> Caller --> Replicator
+//!   HTTP route --+                 +-- AuthorizedBackend --> Caller --> Backend
 //! ```
 //!
 //! Both wrappers implement every method of their trait, which a lint enforces. A new kind of
 //! request therefore reaches the node only through a method that states the right that it needs.
 
 mod reads;
-mod replicator;
+mod backend;
 mod rights;
 mod status;
 mod subscription;
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::own_disk::Answer;
-use quorate_replicator::{ReadError, Replicator, Session, ShardKey};
+use quorate_replicator::{ReadError, Backend, Session, ShardKey};
 use quorate_shard::access::{Caller, Denial, Right};
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::{Kv, Shards};
@@ -29,7 +29,7 @@ use quorate_state::database::Queries;
 
 use crate::account::Account;
 pub(crate) use reads::{AuthorizedReads, Barrier};
-pub(crate) use replicator::AuthorizedReplicator;
+pub(crate) use backend::AuthorizedBackend;
 use rights::{Need, Rights, STATUS, read_error};
 pub(crate) use status::redact;
 
@@ -38,7 +38,7 @@ pub(crate) use status::redact;
 /// It does not authenticate: the caller vouches for the name of the principal.
 #[derive(Clone, Debug)]
 pub struct Authorizer {
-    pub(crate) replicator: Arc<AuthorizedReplicator>,
+    pub(crate) backend: Arc<AuthorizedBackend>,
     pub(crate) reads: Arc<AuthorizedReads>,
     rights: Arc<Rights>,
     principal: Arc<str>,
@@ -48,20 +48,20 @@ impl Authorizer {
     /// The default of `staleness_max`. It is longer than an election.
     pub const STALENESS_MAX: Duration = Duration::from_secs(5);
 
-    /// Creates an authorizer. `shards` must belong to the state machine of `replicator`.
+    /// Creates an authorizer. `shards` must belong to the state machine of `backend`.
     ///
     /// Once the node knows of a rule, a read fails unless the node can confirm that it has every
     /// change of the rules that is older than `staleness_max`.
     pub fn new(
-        replicator: Arc<dyn Replicator>,
+        backend: Arc<dyn Backend>,
         shards: &Shards,
         principal: &str,
         staleness_max: Duration,
     ) -> Self {
-        let caller = Caller::new(Arc::clone(&replicator), shards, principal);
-        let rights = Arc::new(Rights::new(replicator, shards, principal, staleness_max));
+        let caller = Caller::new(Arc::clone(&backend), shards, principal);
+        let rights = Arc::new(Rights::new(backend, shards, principal, staleness_max));
         Self {
-            replicator: Arc::new(AuthorizedReplicator::new(caller, Arc::clone(&rights))),
+            backend: Arc::new(AuthorizedBackend::new(caller, Arc::clone(&rights))),
             reads: Arc::new(AuthorizedReads::new(Arc::clone(&rights))),
             rights,
             principal: principal.into(),
@@ -74,7 +74,7 @@ impl Authorizer {
     ///
     /// The system has no random source.
     pub fn kv(&self) -> io::Result<Kv> {
-        let session = Session::new(Arc::clone(&self.replicator) as _)?;
+        let session = Session::new(Arc::clone(&self.backend) as _)?;
         Ok(Kv::with_reads(Arc::new(session), Arc::clone(&self.reads) as _)
             .known_as(&self.principal))
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use quorate_replicator::{
     BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError,
-    Replicator,
+    Backend,
 };
 use quorate_transport_network::LaneSender;
 use serde::de::DeserializeOwned;
@@ -26,7 +26,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Sends the data of the node, as fast as the client reads it.
 pub(crate) async fn serve(
-    replicator: &dyn Replicator,
+    backend: &dyn Backend,
     request: BackupRequest,
     within: Duration,
     sender: &mut LaneSender,
@@ -34,7 +34,7 @@ pub(crate) async fn serve(
     let mut send = async |messages| {
         timeout(STALL_TIMEOUT, sender.send(messages)).await.map_err(ended)?.map_err(ended)
     };
-    let begun = replicator.backup(request, within.min(TIMEOUT_MAX)).await;
+    let begun = backend.backup(request, within.min(TIMEOUT_MAX)).await;
     let head = protocol::answer(0, &begun.as_ref().map(|source| source.head()));
     send(head).await?;
     let Ok(mut source) = begun else { return Ok(()) };

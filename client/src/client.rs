@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use quorate_events::EventStore;
 use quorate_lock::Locks;
-use quorate_replicator::{Event, NodeId, Replicator, Session, ShardKey, Status};
+use quorate_replicator::{Event, NodeId, Backend, Session, ShardKey, Status};
 use quorate_shard::Kv;
 use quorate_shard::access::Access;
 use quorate_shard::access::ROOT;
@@ -193,11 +193,11 @@ impl Client {
         Ok(Self { network, remote, kv, locks, event_store, database })
     }
 
-    /// Returns a replicator with the same contract as that of an embedded node.
+    /// Returns a backend with the same contract as that of an embedded node.
     ///
-    /// [`pinned`](Replicator::pinned) is unavailable, and [`status`](Replicator::status) describes
+    /// [`pinned`](Backend::pinned) is unavailable, and [`status`](Backend::status) describes
     /// the connected node.
-    pub fn replicator(&self) -> Arc<dyn Replicator> {
+    pub fn backend(&self) -> Arc<dyn Backend> {
         Arc::clone(&self.remote) as _
     }
 
@@ -309,7 +309,7 @@ impl Client {
     ///
     /// The system has no random source.
     pub fn session(&self) -> std::io::Result<Session> {
-        Session::new(self.replicator())
+        Session::new(self.backend())
     }
 
     /// Returns the addresses of the configured nodes, or with [seeds](ClientConfig::seeds), those

@@ -13,7 +13,7 @@ use futures_util::future::{BoxFuture, Either, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::own_disk::Answer;
-use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Replicator, ShardKey};
+use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Backend, ShardKey};
 use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};
 use quorate_state::database::Queries;
 use quorate_transport_network::{LaneReceiver, LaneSender};
@@ -44,8 +44,8 @@ const CAPACITY_MARGIN: Duration = Duration::from_secs(10);
 /// Executes the calls of one lane. It has no handle that could bypass the rights of its client.
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
-    /// The replicator of `client`, if there is one.
-    replicator: Arc<dyn Replicator>,
+    /// The backend of `client`, if there is one.
+    backend: Arc<dyn Backend>,
     /// `None` with a low-level state machine, which has neither namespaces nor access rules.
     client: Option<Authorizer>,
     proofs: Arc<Proofs>,
@@ -131,7 +131,7 @@ impl Finished<'_> {
 
 impl Dispatcher {
     pub(crate) fn new(
-        replicator: Arc<dyn Replicator>,
+        backend: Arc<dyn Backend>,
         client: Option<Authorizer>,
         proofs: Arc<Proofs>,
         capacity: Budget,
@@ -139,7 +139,7 @@ impl Dispatcher {
         queries: Option<Arc<dyn Queries>>,
         (life, operator): (LifeCycle, Operator),
     ) -> Self {
-        Self { replicator, client, proofs, capacity, problems, queries, life, operator }
+        Self { backend, client, proofs, capacity, problems, queries, life, operator }
     }
 
     /// Runs calls concurrently, and answers them in completion order.
@@ -286,7 +286,7 @@ impl Dispatcher {
         }
         match (request, self.client.as_ref().zip(polls)) {
             (Request::Propose(frame), Some((client, _))) => {
-                Some(Job::Left(client.replicator.submit(frame, within).map(move |decision| {
+                Some(Job::Left(client.backend.submit(frame, within).map(move |decision| {
                     drop(capacity);
                     Finished::Proposed(number, decision)
                 })))
@@ -296,7 +296,7 @@ impl Dispatcher {
                     && options.at_least == 0
                     && client.reads.needs_only_barrier(&shard) =>
             {
-                let gets = gets.entry((self.replicator.group(&shard), within)).or_default();
+                let gets = gets.entry((self.backend.group(&shard), within)).or_default();
                 gets.push(Get { number, shard, key, _capacity: capacity });
                 None
             }
@@ -400,7 +400,7 @@ impl Dispatcher {
         _capacity: Option<Capacity>,
         lane: &proofs::Lane,
     ) -> Vec<Bytes> {
-        let Self { replicator, client, proofs, .. } = self;
+        let Self { backend, client, proofs, .. } = self;
         let request = match custom_machine::admit(request, client.is_none()) {
             Ok(request) => request,
             Err(refusal) => return protocol::answer(number, &Err::<(), _>(refusal)),
@@ -410,13 +410,13 @@ impl Dispatcher {
         let size = |max: u64| usize::try_from(max).unwrap_or(usize::MAX);
         match request {
             Request::Propose(frame) => {
-                protocol::answer(number, &replicator.propose(frame, within).await)
+                protocol::answer(number, &backend.propose(frame, within).await)
             }
             Request::ProposeMany(frames) => {
-                protocol::answer(number, &replicator.propose_many(frames, within).await)
+                protocol::answer(number, &backend.propose_many(frames, within).await)
             }
             Request::ProposeProven(frame) => {
-                let mut answer = replicator.propose(frame, within).await;
+                let mut answer = backend.propose(frame, within).await;
                 let accepted = answer.as_mut().map(std::slice::from_mut).unwrap_or_default();
                 let batches = proofs.add(accepted).await;
                 // No await from here on: a height must be sent before other answers that need it.
@@ -425,7 +425,7 @@ impl Dispatcher {
                 messages
             }
             Request::ProposeManyProven(frames) => {
-                let mut answer = replicator.propose_many(frames, within).await;
+                let mut answer = backend.propose_many(frames, within).await;
                 let accepted = answer.as_mut().map(Vec::as_mut_slice).unwrap_or_default();
                 let batches = proofs.add(accepted).await;
                 let mut messages = lane.unsent_heights(&batches);
@@ -433,13 +433,13 @@ impl Dispatcher {
                 messages
             }
             Request::MemberBatches { group, after } => {
-                protocol::answer(number, &replicator.member_batches(group, after).await)
+                protocol::answer(number, &backend.member_batches(group, after).await)
             }
             Request::Decision { shard, id } => {
-                protocol::answer(number, &replicator.decision(&shard, id, within).await)
+                protocol::answer(number, &backend.decision(&shard, id, within).await)
             }
             Request::Barrier { shard, level } => {
-                protocol::answer(number, &replicator.read_barrier(&shard, level, within).await)
+                protocol::answer(number, &backend.read_barrier(&shard, level, within).await)
             }
             Request::Get { shard, key, options } => {
                 let got = async { reads()?.get(&shard, &key, options.within(within)).await };
@@ -489,19 +489,19 @@ impl Dispatcher {
             }
             Request::ChangeMembers(change) => protocol::answer(
                 number,
-                &self.operator.change_members(&**replicator, change, within).await,
+                &self.operator.change_members(&**backend, change, within).await,
             ),
             Request::HasOperators => protocol::answer(number, &self.operator.is_required()),
             Request::Transfer { group, to } => {
-                protocol::answer(number, &replicator.transfer(group, to, within).await)
+                protocol::answer(number, &backend.transfer(group, to, within).await)
             }
             Request::ProtocolVersions => {
-                let groups = replicator.status().groups;
+                let groups = backend.status().groups;
                 let versions: Vec<_> = groups.iter().map(|group| group.protocol).collect();
                 protocol::answer(number, &versions)
             }
             Request::MemberData => {
-                let groups = replicator.status().groups.into_iter();
+                let groups = backend.status().groups.into_iter();
                 let data: Vec<Vec<_>> =
                     groups.map(|group| group.member_data.into_iter().collect()).collect();
                 protocol::answer(number, &data)
@@ -516,13 +516,13 @@ impl Dispatcher {
                 // members.
                 protocol::answer(
                     number,
-                    &replicator.compare_state(group, within.mul_f32(0.9)).await,
+                    &backend.compare_state(group, within.mul_f32(0.9)).await,
                 )
             }
-            Request::HistoryId => protocol::answer(number, &replicator.history_id(within).await),
-            Request::Capabilities => protocol::answer(number, &replicator.status().capabilities),
+            Request::HistoryId => protocol::answer(number, &backend.history_id(within).await),
+            Request::Capabilities => protocol::answer(number, &backend.status().capabilities),
             Request::Campaign { group } => {
-                protocol::answer(number, &replicator.campaign(group, within).await)
+                protocol::answer(number, &backend.campaign(group, within).await)
             }
             Request::Watch
             | Request::Subscribe { .. }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{AdminError, MemberChange, Replicator};
+use quorate_replicator::{AdminError, MemberChange, Backend};
 use quorate_shard::access::Denial;
 use quorate_transport_network::Lane;
 
@@ -16,13 +16,13 @@ pub(crate) enum Operator {
     /// The node lists no operators, so the access rules decide.
     NotRequired,
     /// The client is an operator. Its membership changes and its view of the status bypass the
-    /// access rules, and use the node's own replicator.
-    Yes(Arc<dyn Replicator>),
+    /// access rules, and use the node's own backend.
+    Yes(Arc<dyn Backend>),
     No,
 }
 
 impl Operator {
-    pub(crate) fn of(lane: &Lane, operators: &[String], node: &Arc<dyn Replicator>) -> Self {
+    pub(crate) fn of(lane: &Lane, operators: &[String], node: &Arc<dyn Backend>) -> Self {
         if operators.is_empty() {
             Self::NotRequired
         } else if lane.remote_key_id().is_some_and(|key| operators.contains(&key)) {
@@ -36,16 +36,16 @@ impl Operator {
         !matches!(self, Self::NotRequired)
     }
 
-    /// Returns the replicator whose status the client sees. An operator needs the approvals in it.
-    pub(crate) fn view<'a>(&'a self, authorized: &'a dyn Replicator) -> &'a dyn Replicator {
+    /// Returns the backend whose status the client sees. An operator needs the approvals in it.
+    pub(crate) fn view<'a>(&'a self, authorized: &'a dyn Backend) -> &'a dyn Backend {
         if let Self::Yes(node) = self { &**node } else { authorized }
     }
 
-    /// Changes the members, if the client may. `authorized` is the replicator that enforces the
+    /// Changes the members, if the client may. `authorized` is the backend that enforces the
     /// client's access rules.
     pub(crate) async fn change_members(
         &self,
-        authorized: &dyn Replicator,
+        authorized: &dyn Backend,
         change: MemberChange,
         within: Duration,
     ) -> Result<(), AdminError> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quorate_certificate::FrameProofs;
-use quorate_replicator::{Decision, GroupId, Replicator};
+use quorate_replicator::{Decision, GroupId, Backend};
 use tokio::sync::OnceCell;
 
 use crate::protocol::{self, Height, SENT_HEIGHT_BYTES_MAX, SENT_HEIGHTS_MAX};
@@ -22,7 +22,7 @@ pub(crate) type PreparedBatch = Arc<OnceCell<Batch>>;
 /// Builds proofs for accepted frames.
 #[derive(Debug)]
 pub(crate) struct Proofs {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     /// Shared by all calls on all lanes.
     newest: Mutex<VecDeque<(BatchKey, PreparedBatch)>>,
 }
@@ -35,8 +35,8 @@ pub(crate) struct Batch {
 }
 
 impl Proofs {
-    pub(crate) fn new(replicator: Arc<dyn Replicator>) -> Self {
-        Self { replicator, newest: Mutex::default() }
+    pub(crate) fn new(backend: Arc<dyn Backend>) -> Self {
+        Self { backend, newest: Mutex::default() }
     }
 
     /// Attaches a proof to each accept, if available. Returns the batches of the accepts.
@@ -75,7 +75,7 @@ impl Proofs {
         };
         let (group, index) = key;
         let made = cell.get_or_try_init(async || {
-            let decided = self.replicator.decided(group, index).await;
+            let decided = self.backend.decided(group, index).await;
             let decided = decided.map_err(|error| error.to_string())?;
             let frames = FrameProofs::new(&decided.body).ok_or("the batch has no frames")?;
             let height = Height { group, index, head: decided.head, proof: decided.proof };

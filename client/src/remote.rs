@@ -1,4 +1,4 @@
-//! The `Replicator` implementation that calls remote nodes.
+//! The `Backend` implementation that calls remote nodes.
 //!
 //! Every call allocates and copies its future. Rare or slow steps are boxed to keep that small.
 
@@ -14,7 +14,7 @@ use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, Capabilities, CloseError,
     Consistency, Cursor, DecidedBatch, Decision, ErrorKind, Event, EventStream, Frame, FrameId,
     FrameRole, GroupId, Handler, Health, HistoryId, MemberChange, NodeId, Pinned, Position,
-    ProposeError, ReadError, Replicator, Scope, ShardKey, Signer, Status, SubscribeError,
+    ProposeError, ReadError, Backend, Scope, ShardKey, Signer, Status, SubscribeError,
     Subscription, Tolerance,
 };
 use serde::de::DeserializeOwned;
@@ -46,7 +46,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for fetching the membership changes, which are few and small.
 const MEMBER_BATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A [`Replicator`] that calls a remote node, and fails over when that node is lost.
+/// A [`Backend`] that calls a remote node, and fails over when that node is lost.
 #[derive(Debug)]
 pub(crate) struct Remote {
     network: Arc<Network>,
@@ -581,7 +581,7 @@ impl Remote {
 }
 
 #[async_trait]
-impl Replicator for Remote {
+impl Backend for Remote {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         // Borrowing the frame would keep a copy of it in the future.
         let id = frame.id;

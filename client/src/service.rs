@@ -10,7 +10,7 @@ use futures_util::future::OptionFuture;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
     Accepted, AdminError, BackupSourceError, Consistency, Cursor, GroupId, Handler, HandlerError,
-    Health, NodeId, ReadError, Replicator, Scope, Status,
+    Health, NodeId, ReadError, Backend, Scope, Status,
 };
 use quorate_shard::Shards;
 use quorate_shard::kv::KvReadError;
@@ -58,7 +58,7 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(2);
 /// a rule, that is full access, including membership changes.
 #[derive(Debug)]
 pub struct Service {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     /// `None` with a low-level state machine.
     shards: Option<Shards>,
     access_staleness_max: Duration,
@@ -75,23 +75,23 @@ pub struct Service {
 }
 
 impl Service {
-    /// Creates a service. `shards` must belong to the state machine of `replicator`.
-    pub fn new(replicator: Arc<dyn Replicator>, shards: &Shards) -> Self {
-        Self { shards: Some(shards.clone()), ..Self::for_custom_machine(replicator) }
+    /// Creates a service. `shards` must belong to the state machine of `backend`.
+    pub fn new(backend: Arc<dyn Backend>, shards: &Shards) -> Self {
+        Self { shards: Some(shards.clone()), ..Self::for_custom_machine(backend) }
     }
 
     /// Creates the service of a node with a custom state machine. Every client has full access.
     ///
     /// It refuses the requests of keys, locks and events.
-    pub fn for_custom_machine(replicator: Arc<dyn Replicator>) -> Self {
+    pub fn for_custom_machine(backend: Arc<dyn Backend>) -> Self {
         Self {
-            proofs: Arc::new(Proofs::new(Arc::clone(&replicator))),
+            proofs: Arc::new(Proofs::new(Arc::clone(&backend))),
             problems: None,
             queries: None,
             network: None,
             life: LifeCycle::default(),
             operators: Vec::new(),
-            replicator,
+            backend,
             shards: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
             capacity: OnceLock::new(),
@@ -149,7 +149,7 @@ impl Service {
             let answer = match call.request {
                 // A client needs this to connect, so it waits for neither a stage nor capacity.
                 Request::Capabilities => {
-                    protocol::answer(call.number, &self.replicator.status().capabilities)
+                    protocol::answer(call.number, &self.backend.status().capabilities)
                 }
                 Request::HasOperators => protocol::answer(call.number, &!self.operators.is_empty()),
                 _ if self.life.stage().admits(false) => return Ok(Some(call)),
@@ -186,7 +186,7 @@ impl Service {
                     let Err(reason) = self.admit(within.min(TIMEOUT_MAX)).await else {
                         return Ok(Some(call));
                     };
-                    let node = self.replicator.status().node;
+                    let node = self.backend.status().node;
                     let problem = format!("{node}: {reason}; try again or ask another node");
                     protocol::answer(call.number, &Err::<(), _>(BackupSourceError::new(problem)))
                 }
@@ -211,9 +211,9 @@ impl Service {
     /// Returns the status that any client may see, for use while the node lacks current access
     /// rules.
     fn public_status(&self) -> Status {
-        let mut status = self.replicator.status();
+        let mut status = self.backend.status();
         status.health = self.life.health(status.health);
-        redact(status, false, self.replicator.metrics().groups.iter().any(|it| it.is_faulted))
+        redact(status, false, self.backend.metrics().groups.iter().any(|it| it.is_faulted))
     }
 
     async fn admit(&self, within: Duration) -> Result<(), &'static str> {
@@ -227,7 +227,7 @@ impl Service {
     fn member_addresses(&self) -> Vec<(NodeId, String)> {
         let network = self.network.as_ref().and_then(Weak::upgrade);
         // The status of the client's own view may hide the members.
-        let first = self.replicator.group_status(GroupId::new(0));
+        let first = self.backend.group_status(GroupId::new(0));
         let is_member = |node: &NodeId| {
             first.as_ref().is_some_and(|it| it.members.contains(node) || it.learners.contains(node))
         };
@@ -265,12 +265,12 @@ impl Service {
     /// Streams the node's events and status changes, after the notice `first`.
     async fn watch(
         &self,
-        replicator: &dyn Replicator,
+        backend: &dyn Backend,
         mut first: Option<Notice>,
         sender: &mut LaneSender,
         receiver: &mut LaneReceiver,
     ) -> Result<(), LaneEnd> {
-        let mut events = replicator.events();
+        let mut events = backend.events();
         let mut ticks = tokio::time::interval(STATUS_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stage = self.life.stage();
@@ -280,7 +280,7 @@ impl Service {
         loop {
             let mut messages = first.take().map_or_else(Vec::new, |it| protocol::answer(0, &it));
             tokio::select! {
-                _ = ticks.tick() => schedule.tick(Instant::now(), self.replicator.health()),
+                _ = ticks.tick() => schedule.tick(Instant::now(), self.backend.health()),
                 () = self.life.until(move |now| *now != stage) => schedule.changed(),
                 Some(()) = OptionFuture::from(schedule.wake_at().map(sleep_until)) => {}
                 event = events.next(), if more => match event.inspect(|_| schedule.changed()) {
@@ -300,7 +300,7 @@ impl Service {
                 continue;
             }
             let mut status =
-                if stage.admits(false) { replicator.status() } else { self.public_status() };
+                if stage.admits(false) { backend.status() } else { self.public_status() };
             schedule.fetched(Instant::now(), &status);
             status.health = self.life.health(status.health);
             if reported.as_ref().map(Status::timeline) != Some(status.timeline()) {
@@ -342,14 +342,14 @@ impl Clients for Service {
 impl Service {
     async fn serve_lane(&self, client: &ClientName, lane: Lane) {
         let authorizer = self.shards.as_ref().map(|shards| {
-            let (replicator, staleness) = (Arc::clone(&self.replicator), self.access_staleness_max);
-            Authorizer::new(replicator, shards, client.as_str(), staleness)
+            let (backend, staleness) = (Arc::clone(&self.backend), self.access_staleness_max);
+            Authorizer::new(backend, shards, client.as_str(), staleness)
         });
-        let replicator: Arc<dyn Replicator> = match &authorizer {
-            Some(authorizer) => Arc::clone(&authorizer.replicator) as _,
-            None => Arc::clone(&self.replicator),
+        let backend: Arc<dyn Backend> = match &authorizer {
+            Some(authorizer) => Arc::clone(&authorizer.backend) as _,
+            None => Arc::clone(&self.backend),
         };
-        let operator = Operator::of(&lane, &self.operators, &self.replicator);
+        let operator = Operator::of(&lane, &self.operators, &self.backend);
         let (mut sender, mut receiver) = lane.split();
         let served = match self.first_call(&mut sender, &mut receiver).await {
             Ok(Some(Call {
@@ -360,14 +360,14 @@ impl Service {
             })) => {
                 let is_custom = self.shards.as_ref().is_none_or(Shards::guards_database);
                 let first = is_custom.then_some(Notice::CustomMachine);
-                self.watch(operator.view(&*replicator), first, &mut sender, &mut receiver).await
+                self.watch(operator.view(&*backend), first, &mut sender, &mut receiver).await
             }
             Ok(Some(Call { request: Request::Watch, .. })) => {
                 self.refuse_old_client(&mut sender).await
             }
             Ok(Some(Call { number, request: Request::Subscribe { scope, from }, .. })) => {
                 let frames = FrameSender::new(number, sender, Wanted::Frames);
-                subscribe(&*replicator, scope, from, frames, &mut receiver).await
+                subscribe(&*backend, scope, from, frames, &mut receiver).await
             }
             Ok(Some(Call {
                 number,
@@ -375,7 +375,7 @@ impl Service {
                 ..
             })) => {
                 let frames = FrameSender::new(number, sender, Wanted::WithReplies);
-                subscribe(&*replicator, scope, from, frames, &mut receiver).await
+                subscribe(&*backend, scope, from, frames, &mut receiver).await
             }
             Ok(Some(Call {
                 number,
@@ -383,10 +383,10 @@ impl Service {
                 ..
             })) => {
                 let frames = FrameSender::new(number, sender, Wanted::WithoutVoids);
-                subscribe(&*replicator, scope, from, frames, &mut receiver).await
+                subscribe(&*backend, scope, from, frames, &mut receiver).await
             }
             Ok(Some(Call { request: Request::BackupWithOrigin { request, within }, .. })) => {
-                backup::serve(&*replicator, request, within, &mut sender).await
+                backup::serve(&*backend, request, within, &mut sender).await
             }
             Ok(Some(call)) => {
                 let tally = self.shards.as_ref().map(|it| &it.accountant::<Accounts>().tally);
@@ -394,7 +394,7 @@ impl Service {
                     self.capacity.get_or_init(|| Budget::common(self.request_bytes_total, tally));
                 let (proofs, capacity) = (Arc::clone(&self.proofs), capacity.clone());
                 let dispatcher = Dispatcher::new(
-                    replicator,
+                    backend,
                     authorizer,
                     proofs,
                     capacity,
@@ -415,7 +415,7 @@ impl Service {
 
 /// Streams accepted frames until the lane or the subscription ends.
 async fn subscribe(
-    replicator: &dyn Replicator,
+    backend: &dyn Backend,
     scope: Scope,
     from: Cursor,
     frames: Arc<FrameSender>,
@@ -423,7 +423,7 @@ async fn subscribe(
 ) -> Result<(), LaneEnd> {
     // Hold the lock so that no frame is sent before the answer.
     let mut held = frames.sender.lock().await;
-    let begun = replicator.subscribe(scope, from, Arc::clone(&frames) as _).await;
+    let begun = backend.subscribe(scope, from, Arc::clone(&frames) as _).await;
     let (answer, subscription) = match begun {
         // Always a concrete position, even for "now", so that another node can resume from it.
         Ok(subscription) => (Ok(subscription.cursor()), Some(subscription)),

@@ -1,4 +1,4 @@
-//! A fake [`Replicator`], for tests of code that calls one.
+//! A fake [`Backend`], for tests of code that calls one.
 //!
 //! A test implements [`Script`] with the responses that it cares about, and [`FakeReplicator`]
 //! supplies the others. The fake does not enforce the contract, so a script may violate it.
@@ -37,10 +37,10 @@ use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
     DecidedBatch, Decision, Durability, Event, EventStream, Frame, FrameId, GroupId, Handler,
     Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
-    Replicator, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Backend, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
-/// A [`Replicator`] that responds as its [`Script`] specifies.
+/// A [`Backend`] that responds as its [`Script`] specifies.
 ///
 /// It dereferences to the script, so a test can inspect and change the script while it runs.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl<S> Deref for FakeReplicator<S> {
 
 /// The responses of a [`FakeReplicator`].
 ///
-/// Each method answers the [`Replicator`] method of the same name. Unless it is overridden, it
+/// Each method answers the [`Backend`] method of the same name. Unless it is overridden, it
 /// forwards to [`inner`](Self::inner), or returns the documented default if there is none.
 ///
 /// # Cancel safety
@@ -72,7 +72,7 @@ impl<S> Deref for FakeReplicator<S> {
 #[async_trait]
 pub trait Script: fmt::Debug + Send + Sync + 'static {
     /// Returns the replicator that the script wraps, if any.
-    fn inner(&self) -> Option<&dyn Replicator> {
+    fn inner(&self) -> Option<&dyn Backend> {
         None
     }
 
@@ -153,12 +153,12 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
     /// Defaults to a ready node n1 that lists no groups.
     fn status(&self) -> Status {
         let ready = || Status::new(NodeId::new(1), DRIVER, Durability::Memory, Health::Ready);
-        self.inner().map_or_else(ready, Replicator::status)
+        self.inner().map_or_else(ready, Backend::status)
     }
 
     /// Defaults to unsigned frames.
     fn signer(&self) -> io::Result<Option<Signer>> {
-        self.inner().map_or(Ok(None), Replicator::signer)
+        self.inner().map_or(Ok(None), Backend::signer)
     }
 
     /// Defaults to [`ReadError::NoProof`].
@@ -214,7 +214,7 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
-impl<S: Script> Replicator for FakeReplicator<S> {
+impl<S: Script> Backend for FakeReplicator<S> {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         self.0.propose(frame, within).await
     }
@@ -321,7 +321,7 @@ impl<S: Script> Replicator for FakeReplicator<S> {
         Poll::Ready(())
     }
 
-    fn unprivileged(&self) -> Option<Arc<dyn Replicator>> {
+    fn unprivileged(&self) -> Option<Arc<dyn Backend>> {
         None
     }
 

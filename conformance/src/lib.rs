@@ -11,7 +11,7 @@
 //! | suite | tests | factory |
 //! | --- | --- | --- |
 //! | [`transport()`](transport::transport) | [`Transport`] | [`TransportFactory`] |
-//! | [`replicator()`](replicator::replicator) | [`Replicator`] | [`ReplicatorFactory`] |
+//! | [`replicator()`](replicator::replicator) | [`Backend`] | [`ReplicatorFactory`] |
 //! | [`engine()`](engine::engine) | [`Engine`] | [`EngineFactory`] |
 //! | [`database()`](database::database) | [`Database`] | [`DatabaseFactory`] |
 //! | [`services()`](services::services) | locks and events | none: it takes clients |
@@ -27,7 +27,7 @@
 //! need a tokio runtime of either flavour with time enabled.
 //!
 //! [`Transport`]: quorate_replicator::Transport
-//! [`Replicator`]: quorate_replicator::Replicator
+//! [`Backend`]: quorate_replicator::Backend
 //! [`Engine`]: quorate_engine::engine::Engine
 //! [`Database`]: quorate_state::database::Database
 

@@ -1,10 +1,10 @@
-//! A conformance suite that tests a driver through its [`Replicator`].
+//! A conformance suite that tests a driver through its [`Backend`].
 //!
 //! [`replicator`] runs all cases. The suite supplies a [`StateMachine`] that records applied frames
 //! in a journal. After every case it compares the journals of all nodes: the order must be the
 //! same, each frame must appear once, and log time must never decrease.
 //!
-//! [`Replicator`]: quorate_replicator::Replicator
+//! [`Backend`]: quorate_replicator::Backend
 //! [`StateMachine`]: quorate_replicator::StateMachine
 
 mod collector;

@@ -1,7 +1,7 @@
 //! A conformance suite for locks and events on a running cluster.
 //!
 //! The services need only a [`Kv`], so the same cases run on any driver or
-//! [`Replicator`](quorate_replicator::Replicator), in a node or through a remote client. The
+//! [`Backend`](quorate_replicator::Backend), in a node or through a remote client. The
 //! cluster's state machines must have [`LockExtension`](quorate_lock::LockExtension) and
 //! [`Events`](quorate_events::Events). Each case uses a namespace of its own in the organisation
 //! `conformance`, which must be empty.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use quorate_engine::engine::EngineDriver;
-use quorate_replicator::{Driver, Env, GroupId, OpenError, Replicator, StateMachine};
+use quorate_replicator::{Driver, Env, GroupId, OpenError, Backend, StateMachine};
 
 use crate::driver::Configured;
 use crate::offline::Offline;
@@ -14,7 +14,7 @@ use crate::{
     SwitchOptions, SwitchReport, VerifyReport,
 };
 
-/// A driver that runs a pure consensus engine as a [`Replicator`].
+/// A driver that runs a pure consensus engine as a [`Backend`].
 #[derive(Clone, Debug)]
 pub struct Hosted<D> {
     driver: D,
@@ -149,7 +149,7 @@ impl<D: EngineDriver> Driver for Hosted<D> {
         config: D::Config,
         env: Env,
         machine: Box<dyn StateMachine>,
-    ) -> Result<Arc<dyn Replicator>, OpenError> {
+    ) -> Result<Arc<dyn Backend>, OpenError> {
         self.check(&config).map_err(|problem| OpenError::Config {
             problem: format!("[driver.{}]: {problem}", D::NAME),
         })?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_engine::engine::RetainedLog;
 use quorate_engine::{Backlog, DecodedBatch, RecoveredCheckpoint, SharedLinks, Stamp, Start};
 use quorate_replicator::{
-    Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, Replicator, StateMachine,
+    Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, Backend, StateMachine,
     Stateless, Timeline, Transport,
 };
 use quorate_storage::{Body, Entry, Group, Index, Scrubber};
@@ -56,7 +56,7 @@ pub(crate) fn start(
     config: &HostConfig,
     env: Env,
     machine: Box<dyn StateMachine>,
-) -> Result<Arc<dyn Replicator>, OpenError> {
+) -> Result<Arc<dyn Backend>, OpenError> {
     let runtime = Handle::try_current().map_err(|_| OpenError::NoRuntime)?;
     check_transport(&env)?;
     check_added_groups(driver, config)?;

@@ -24,7 +24,7 @@ pub(crate) fn routes() -> Router<ServerState> {
 
 /// Fails only if a restart is the remedy. Restarting nodes that lack a quorum would not help.
 async fn liveness(State(state): State<ServerState>) -> (StatusCode, String) {
-    answer(match state.node().replicator().health() {
+    answer(match state.node().backend().health() {
         Health::Faulted { .. } => Err(FAULTED.into()),
         closed @ Health::Closed => Err(closed.to_string()),
         _ => Ok("alive"),
@@ -40,7 +40,7 @@ async fn check_ready(node: &AnyNode) -> Result<(), String> {
     // A node that was just cut off still believes in its leader. The groups share their members and
     // connections, so one barrier is enough, and lets the other idle groups sleep.
     let shard = ShardKey::new("quorate", "ready").expect("both names are valid");
-    let barrier = node.replicator().read_barrier(&shard, Consistency::Linearizable, QUORUM_TIMEOUT);
+    let barrier = node.backend().read_barrier(&shard, Consistency::Linearizable, QUORUM_TIMEOUT);
     let Err(error) = barrier.await else { return Ok(()) };
     // The node may have learned the reason meanwhile.
     check_health(node)?;
@@ -54,7 +54,7 @@ async fn check_ready(node: &AnyNode) -> Result<(), String> {
 }
 
 fn check_health(node: &AnyNode) -> Result<(), String> {
-    match node.life_cycle().health(node.replicator().health()) {
+    match node.life_cycle().health(node.backend().health()) {
         Health::Ready => Ok(()),
         health => Err(public_reason(&health, &node.metrics().groups)),
     }

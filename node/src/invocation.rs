@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::database::{self, Database};
 use quorate::state::{Replicated, State};
-use quorate::{Client, Kv, Namespaces, Node, Replicator, ShardKey};
+use quorate::{Client, Kv, Namespaces, Node, Backend, ShardKey};
 
 use crate::cli::Output;
 use crate::nodes::target::Target;
@@ -49,9 +49,9 @@ impl Invocation<()> {
 }
 
 impl<S> Invocation<S> {
-    /// Returns the replicator of the node or of the client.
-    pub fn replicator(&self) -> Arc<dyn Replicator> {
-        self.target.replicator()
+    /// Returns the backend of the node or of the client.
+    pub fn backend(&self) -> Arc<dyn Backend> {
+        self.target.backend()
     }
 
     /// Returns the node, unless the command has `--connect`.

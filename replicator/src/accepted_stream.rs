@@ -13,7 +13,7 @@ use crate::{
     Accepted, Cursor, Handler, HandlerError, SubscribeError, Subscription, SubscriptionEnd,
 };
 
-/// Accepted frames in order; made by [`accepted`](crate::ReplicatorExt::accepted).
+/// Accepted frames in order; made by [`accepted`](crate::BackendExt::accepted).
 pub struct AcceptedStream {
     handover: Arc<Handover>,
     subscription: Subscription,

@@ -13,7 +13,7 @@ pub(crate) struct ClosureHandler<F>(Mutex<State<F>>);
 
 struct State<F> {
     closure: F,
-    /// The cursor to give to the closure if the replicator does not pass cursors itself.
+    /// The cursor to give to the closure if the backend does not pass cursors itself.
     cursor: Cursor,
 }
 

@@ -18,10 +18,10 @@ pub enum Decision {
     /// The rejection is committed: this id with this payload was not applied and never will be.
     Reject(Rejection),
     /// The deadline passed and the outcome is unknown. Call
-    /// [`decision`](crate::Replicator::decision), or propose the same frame again: it is applied at
+    /// [`decision`](crate::Backend::decision), or propose the same frame again: it is applied at
     /// most once.
     Timeout,
-    /// In flight, or never seen. Only [`decision`](crate::Replicator::decision) returns this.
+    /// In flight, or never seen. Only [`decision`](crate::Backend::decision) returns this.
     Undecided,
 }
 

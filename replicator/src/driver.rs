@@ -9,11 +9,11 @@ use async_trait::async_trait;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    Clock, Durability, ErrorKind, Frame, NodeId, OpenError, Replicator, StateMachine, Transport,
+    Clock, Durability, ErrorKind, Frame, NodeId, OpenError, Backend, StateMachine, Transport,
     into_error,
 };
 
-/// A named factory for a [`Replicator`], with its own configuration type.
+/// A named factory for a [`Backend`], with its own configuration type.
 #[async_trait]
 pub trait Driver: Send + Sync + 'static {
     /// The name that selects this driver, as in `kind = "local"`.
@@ -38,7 +38,7 @@ pub trait Driver: Send + Sync + 'static {
         config: Self::Config,
         env: Env,
         machine: Box<dyn StateMachine>,
-    ) -> Result<Arc<dyn Replicator>, OpenError>;
+    ) -> Result<Arc<dyn Backend>, OpenError>;
 }
 
 /// The environment of a driver, including every source of nondeterminism.
@@ -174,7 +174,7 @@ impl Registry {
         config: Option<Box<dyn erased_serde::Deserializer<'de> + Send + 'de>>,
         env: Env,
         machine: Box<dyn StateMachine>,
-    ) -> Result<Arc<dyn Replicator>, RegistryError> {
+    ) -> Result<Arc<dyn Backend>, RegistryError> {
         let opening = {
             let driver = self.find(name)?;
             // Consume the deserializer here, so that the future below does not hold it.
@@ -215,7 +215,7 @@ trait Opening: Send {
         self: Box<Self>,
         env: Env,
         machine: Box<dyn StateMachine>,
-    ) -> Result<Arc<dyn Replicator>, OpenError>;
+    ) -> Result<Arc<dyn Backend>, OpenError>;
 }
 
 struct Prepared<'a, D: Driver> {
@@ -244,7 +244,7 @@ impl<D: Driver> Opening for Prepared<'_, D> {
         self: Box<Self>,
         env: Env,
         machine: Box<dyn StateMachine>,
-    ) -> Result<Arc<dyn Replicator>, OpenError> {
+    ) -> Result<Arc<dyn Backend>, OpenError> {
         self.driver.open(self.config, env, machine).await
     }
 }

@@ -20,7 +20,7 @@ pub struct Accepted {
 /// Receives every accepted frame in a scope exactly once, in the order of its group.
 ///
 /// Implement [`handle`](Self::handle), or [`handle_with_cursor`](Self::handle_with_cursor) to
-/// resume after a restart. [`subscribe_fn`](crate::ReplicatorExt::subscribe_fn) takes a closure.
+/// resume after a restart. [`subscribe_fn`](crate::BackendExt::subscribe_fn) takes a closure.
 ///
 /// # Contract
 ///
@@ -43,7 +43,7 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// Ends the subscription; the frames of this call count as not handled. The default always
-    /// fails, so a handler that implements only `handle_with_cursor` needs a replicator that calls
+    /// fails, so a handler that implements only `handle_with_cursor` needs a backend that calls
     /// that method.
     ///
     /// # Cancel safety
@@ -65,7 +65,7 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     /// past the stored one. The handler gets such a call at the start, about once a second while
     /// the cursor passes frames outside the scope, and when the node closes.
     ///
-    /// A replicator calls only this method, and a wrapper must forward it. The default passes the
+    /// A backend calls only this method, and a wrapper must forward it. The default passes the
     /// frames, if there are any, to `handle_with_replies` or [`handle`](Self::handle).
     ///
     /// # Errors
@@ -90,7 +90,7 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns whether the handler wants [`handle_with_replies`](Self::handle_with_replies) to be
-    /// called where possible. The replicator calls this when it subscribes.
+    /// called where possible. The backend calls this when it subscribes.
     fn wants_replies(&self) -> bool {
         false
     }

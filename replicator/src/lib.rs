@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!            propose / read / subscribe                     messages, bulk
-//!   client ------------------------------> Replicator <--------------------> Transport
+//!   client ------------------------------> Backend <--------------------> Transport
 //!                                              |
 //!                                              v  every accepted frame, once, in order
 //!                                        StateMachine, Handler
@@ -23,7 +23,7 @@
 //! 3. **Exactly once.** A frame is applied at most once per [`FrameId`], across retries, restarts
 //!    and snapshots.
 //! 4. **Unknown outcomes are explicit.** [`Decision::Timeout`] means "unknown". To resolve it, call
-//!    [`Replicator::decision`] or propose the same frame again.
+//!    [`Backend::decision`] or propose the same frame again.
 //! 5. **Bounded.** Every queue has a limit in [`limits`] or in the driver's configuration, and
 //!    reaching the limit produces a typed result.
 
@@ -72,7 +72,7 @@ mod planted;
 mod position;
 mod problem;
 mod proof;
-mod replicator;
+mod backend;
 mod router;
 mod session;
 mod shard_key;
@@ -130,7 +130,7 @@ pub use pinned::Pinned;
 pub use position::{Cursor, Position, Scope};
 pub use problem::Problem;
 pub use proof::Proof;
-pub use replicator::{Replicator, ReplicatorExt};
+pub use backend::{Backend, BackendExt};
 pub use router::{Route, Router, routed_barrier};
 pub use session::{Attempt, Session, SessionCloseError, SessionError};
 pub use shard_key::{NameError, ShardKey};

@@ -43,7 +43,7 @@ pub const BATCH_FRAMES_MAX: usize = 4096;
 /// Maximum bytes of encoded frames in a batch. A single frame of maximum size always fits.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of frames in one [`propose_many`](crate::Replicator::propose_many).
+/// Maximum number of frames in one [`propose_many`](crate::Backend::propose_many).
 pub const PROPOSE_MANY_MAX: usize = BATCH_FRAMES_MAX;
 
 /// Number of hash slots. Each namespace hashes to a slot, and each slot belongs to one group.

@@ -65,7 +65,7 @@ pub enum Route {
     Behind(GroupId),
 }
 
-/// For hosts: a [read barrier](crate::Replicator::read_barrier) that follows moves.
+/// For hosts: a [read barrier](crate::Backend::read_barrier) that follows moves.
 ///
 /// `route` returns the namespace's current route, and `barrier` runs a barrier in one group. The
 /// result is a position of the group that has the namespace.

@@ -19,7 +19,7 @@ pub use self::error::{SessionCloseError, SessionError};
 use self::pool::{Pool, PooledSession};
 use crate::join::join_unordered;
 use crate::{
-    Commit, Decision, Frame, GroupId, LogTime, Moved, ProposeError, Rejection, Replicator,
+    Commit, Decision, Frame, GroupId, LogTime, Moved, ProposeError, Rejection, Backend,
     SessionId, ShardKey, Signer, planted,
 };
 
@@ -41,14 +41,14 @@ use crate::{
 /// The session follows a namespace that has [moved](Moved). A frame goes to another group only
 /// after its group has rejected it, and then gets a new id.
 ///
-/// If the groups require [signed](Replicator::signer) frames, each id has its own key, which signs
+/// If the groups require [signed](Backend::signer) frames, each id has its own key, which signs
 /// every attempt.
 ///
 /// Once the session and its attempts are dropped, it ends in the background. It stays open until
 /// the idle timeout if the program has read its [id](Self::id) or the [frame](Attempt::frame) of an
 /// attempt, with which it can still repeat a write. [`close`](Self::close) ends it in any case.
 pub struct Session {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     pool: Arc<Mutex<Pool>>,
 }
 
@@ -58,9 +58,9 @@ impl Session {
     /// # Errors
     ///
     /// The system has no random source.
-    pub fn new(replicator: Arc<dyn Replicator>) -> io::Result<Self> {
-        let pool = Pool::new(Arc::clone(&replicator))?;
-        Ok(Self { replicator, pool: Arc::new(Mutex::new(pool)) })
+    pub fn new(backend: Arc<dyn Backend>) -> io::Result<Self> {
+        let pool = Pool::new(Arc::clone(&backend))?;
+        Ok(Self { backend, pool: Arc::new(Mutex::new(pool)) })
     }
 
     /// Returns the id in current use. It changes when that id is full, has ended, or is closed.
@@ -70,9 +70,9 @@ impl Session {
         pool.current_id()
     }
 
-    /// Returns the replicator that this session proposes to.
-    pub fn replicator(&self) -> &Arc<dyn Replicator> {
-        &self.replicator
+    /// Returns the backend that this session proposes to.
+    pub fn backend(&self) -> &Arc<dyn Backend> {
+        &self.backend
     }
 
     /// Proposes `payload` to `shard` and waits until it is accepted and applied on this node.
@@ -105,7 +105,7 @@ impl Session {
         payload: impl Into<Bytes>,
         valid_until: Option<LogTime>,
     ) -> Attempt {
-        let (group, mut shard) = (self.replicator.group(shard), shard.clone());
+        let (group, mut shard) = (self.backend.group(shard), shard.clone());
         let follows = valid_until.is_none().then_some(&mut shard);
         let (ticket, id) = Ticket::new(Arc::clone(&self.pool), group, follows);
         Attempt {
@@ -131,7 +131,7 @@ impl Session {
         mut attempt: Attempt,
         within: Duration,
     ) -> Result<Commit, SessionError> {
-        let now = self.replicator.now();
+        let now = self.backend.now();
         let deadline = deadline_after(now, within);
         let mut started_at = Some(now);
         loop {
@@ -146,11 +146,11 @@ impl Session {
                 Ok(Decision::Reject(rejection)) => match redirection(&attempt.frame, &rejection) {
                     Some(group) => {
                         attempt.ticket.redirect(attempt.frame.id, &attempt.frame.shard, group);
-                        if self.replicator.now() < deadline {
+                        if self.backend.now() < deadline {
                             continue;
                         }
                         // Not a rejection: a clone of the attempt may go on.
-                        return Err(SessionError::timed_out(attempt, self.replicator.health()));
+                        return Err(SessionError::timed_out(attempt, self.backend.health()));
                     }
                     None => return Err(SessionError::Rejected(rejection)),
                 },
@@ -159,15 +159,15 @@ impl Session {
                         let (mut shard, id) = (attempt.frame.shard.clone(), attempt.frame.id);
                         shard.clear_address();
                         let level = crate::Consistency::Local;
-                        if let Ok(at) = self.replicator.read_barrier(&shard, level, within).await
-                            && at.group != self.replicator.group(&attempt.frame.shard)
+                        if let Ok(at) = self.backend.read_barrier(&shard, level, within).await
+                            && at.group != self.backend.group(&attempt.frame.shard)
                         {
                             attempt.ticket.redirect(id, &shard, at.group);
                         }
                     });
-                    return Err(SessionError::timed_out(attempt, self.replicator.health()));
+                    return Err(SessionError::timed_out(attempt, self.backend.health()));
                 }
-                Err(ProposeError::SessionEnded) if self.replicator.now() < deadline => {
+                Err(ProposeError::SessionEnded) if self.backend.now() < deadline => {
                     match attempt.ticket.renew(attempt.frame.id) {
                         Ok(true) => continue,
                         Ok(false) => ProposeError::SessionEnded,
@@ -229,8 +229,8 @@ impl Session {
         }
         // Opening and signing take time.
         let now = now.filter(|_| !proposal.start.needs_opening && proposal.signer.is_none());
-        let left = deadline.saturating_duration_since(now.unwrap_or_else(|| self.replicator.now()));
-        let outcome = self.replicator.propose(frame.clone(), left).await;
+        let left = deadline.saturating_duration_since(now.unwrap_or_else(|| self.backend.now()));
+        let outcome = self.backend.propose(frame.clone(), left).await;
         match &outcome {
             Ok(Decision::Reject(why)) if redirection(frame, why).is_some() => proposal.end(false),
             Ok(Decision::Reject(Rejection::IdReused)) if !earlier_payloads.is_empty() => {
@@ -258,7 +258,7 @@ impl Session {
         let sessions = lock(&self.pool).drain().map_err(signing_error)?;
         let mut closing = Vec::new();
         for close in sessions.iter().flat_map(PooledSession::close_frames) {
-            closing.push(self.replicator.propose(close.map_err(signing_error)?, within));
+            closing.push(self.backend.propose(close.map_err(signing_error)?, within));
         }
         // Close concurrently, so that a failure in one group does not affect the others.
         join_unordered(closing).await.into_iter().try_for_each(|answer| match answer {
@@ -280,14 +280,14 @@ impl Session {
         loop {
             let open = match signer {
                 Some(signer) => {
-                    let open = signer.open_session(&frame.shard, &self.replicator.status());
+                    let open = signer.open_session(&frame.shard, &self.backend.status());
                     let open = lock(pool).opening(group, open.map_err(signing_error)?);
                     open.ok_or(ProposeError::SessionEnded)?
                 }
                 None => Frame::open_session(frame.id.session, frame.shard.clone()),
             };
-            let left = deadline.saturating_duration_since(self.replicator.now());
-            match self.replicator.propose(open.clone(), left).await? {
+            let left = deadline.saturating_duration_since(self.backend.now());
+            match self.backend.propose(open.clone(), left).await? {
                 Decision::Accept(_) => {
                     lock(pool).mark_opened(group, frame.id.session, &frame.shard);
                     return Ok(true);
@@ -296,7 +296,7 @@ impl Session {
                 Decision::Timeout | Decision::Undecided => return Ok(false),
                 // The log time of an idle group was stale. This decision updated it, so retry.
                 Decision::Reject(Rejection::Expired)
-                    if signer.is_some() && self.replicator.now() < deadline =>
+                    if signer.is_some() && self.backend.now() < deadline =>
                 {
                     lock(pool).forget_opening(group, &open)
                 }

@@ -157,8 +157,8 @@ pub enum WaitError {
     /// The position is in a group that the subscription does not follow.
     #[error("the subscription does not follow {0}; use a scope that includes it")]
     OtherGroup(GroupId),
-    /// The replicator does not implement [`SubscriptionControl::wait_handled`].
-    #[error("this replicator cannot wait for a handler; poll the subscription's cursor")]
+    /// The backend does not implement [`SubscriptionControl::wait_handled`].
+    #[error("this backend cannot wait for a handler; poll the subscription's cursor")]
     Unsupported,
 }
 

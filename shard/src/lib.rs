@@ -77,10 +77,10 @@
 //! use quorate_shard::{Kv, Shards};
 //!
 //! # async fn example(
-//! #     open: impl AsyncFnOnce(Box<dyn StateMachine>) -> Arc<dyn Replicator>,
+//! #     open: impl AsyncFnOnce(Box<dyn StateMachine>) -> Arc<dyn Backend>,
 //! # ) -> Result<(), Box<dyn std::error::Error>> {
 //! let (machine, shards) = Shards::builder().build();
-//! let node: Arc<dyn Replicator> = open(Box::new(machine)).await;
+//! let node: Arc<dyn Backend> = open(Box::new(machine)).await;
 //! let kv = Kv::new(Arc::new(Session::new(node)?), &shards);
 //!
 //! let orders = ShardKey::new("acme", "orders")?;

@@ -10,7 +10,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use quorate_replicator::{
-    Frame, GroupId, LogTime, Position, ReadError, Replicator, Route, ShardKey,
+    Frame, GroupId, LogTime, Position, ReadError, Backend, Route, ShardKey,
 };
 
 use crate::access::{
@@ -331,11 +331,11 @@ impl Shards {
         worlds.get(group.number() as usize).map(of_world).unwrap_or_default()
     }
 
-    /// Estimates the present log time of a namespace. `node` is the replicator of this node.
+    /// Estimates the present log time of a namespace. `node` is the backend of this node.
     pub(crate) fn log_time(
         &self,
         shard: &ShardKey,
-        node: &dyn Replicator,
+        node: &dyn Backend,
     ) -> Result<LogTime, ReadError> {
         let world = self.world_of(shard)?;
         let group = self.route(shard).and_then(owner).unwrap_or_else(|| self.home(shard));

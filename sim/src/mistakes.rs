@@ -197,7 +197,7 @@ async fn start_odd(cluster: &mut Cluster<'_>, program: Program) -> Checked<NodeI
     cluster.start(odd, program).await?;
     cluster.serves("a restart stops the cluster").await?;
     if cluster.running[&odd]
-        .replicator
+        .backend
         .campaign(cluster.group, Duration::from_secs(1))
         .await
         .is_ok()
@@ -240,7 +240,7 @@ async fn tie(cluster: &mut Cluster<'_>, odd: NodeId) -> Checked {
     cluster
         .until("the difference is never noticed", |it| it.status(odd).difference.is_some())
         .await?;
-    if cluster.running[&odd].replicator.checkpoint(Duration::from_millis(500)).await.is_ok() {
+    if cluster.running[&odd].backend.checkpoint(Duration::from_millis(500)).await.is_ok() {
         return violation("a state without a majority became a checkpoint");
     }
     let is_paused =
@@ -272,7 +272,7 @@ async fn compare_until(
     let mut operator = JoinSet::<()>::new();
     if cluster.has_databases {
         let (id, group) = (cluster.any_running(), cluster.group);
-        let node = Arc::clone(&cluster.running[&id].replicator);
+        let node = Arc::clone(&cluster.running[&id].backend);
         operator.spawn(async move {
             loop {
                 sleep(Duration::from_millis(500)).await;

@@ -110,7 +110,7 @@ async fn pause(cluster: &mut Cluster<'_>) -> Checked {
     advance(Duration::from_millis(cluster.rng.u64(1000..20_000))).await;
     for _ in 0..100 {
         let mut nodes = cluster.running.values();
-        if let Some(slow) = nodes.find_map(|it| it.replicator.metrics().slow_disk) {
+        if let Some(slow) = nodes.find_map(|it| it.backend.metrics().slow_disk) {
             return violation(format!("after a pause, a node says that {slow}"));
         }
         sleep(Duration::from_millis(20)).await;
@@ -194,7 +194,7 @@ async fn adapt(
     let elections_max = if may_stall || feels_each_loss { elections_max } else { 0 };
     check_elections(cluster, &before, elections_max, "an adapted cluster")?;
 
-    let is_ready = |it: &Cluster<'_>, id| it.running[id].replicator.health() == Health::Ready;
+    let is_ready = |it: &Cluster<'_>, id| it.running[id].backend.health() == Health::Ready;
     if let Some((id, _)) = times.iter().find(|(id, it)| **it == HANGING && is_ready(cluster, id)) {
         return violation(format!("the disk of {id} hangs, but it is ready"));
     }
@@ -222,7 +222,7 @@ async fn write_for(
         Ok(waits) => Ok(waits.into_iter().max().unwrap_or_default()),
         Err((id, group)) => violation(format!(
             "a write to {group} at {id} takes over {within:?}, at a pace of {pace:?}; it is {}",
-            cluster.running[&id].replicator.health()
+            cluster.running[&id].backend.health()
         )),
     }
 }
@@ -231,7 +231,7 @@ async fn write_for(
 fn terms(cluster: &Cluster<'_>) -> Vec<u64> {
     let term = |group: usize| {
         let nodes = cluster.running.values();
-        nodes.map(|it| it.replicator.status().groups[group].term).max().unwrap_or(0)
+        nodes.map(|it| it.backend.status().groups[group].term).max().unwrap_or(0)
     };
     let groups = if cluster.driver == Driver::Raft { cluster.host.groups } else { 0 };
     (0..groups as usize).map(term).collect()

@@ -23,7 +23,7 @@ use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_engine::Note;
 use quorate_host::{HostConfig, Hosted, LogConfig, Notes, Retain};
 use quorate_replicator::{
-    ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Replicator,
+    ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Backend,
     Session, ShardKey, StateMachine, Transport as _,
 };
 use quorate_shard::limits::Limits;
@@ -50,7 +50,7 @@ use crate::violation::{Checked, violation};
 pub(crate) const SPARES: [NodeId; 2] = [NodeId::new(101), NodeId::new(102)];
 
 pub(crate) struct Node {
-    pub(crate) replicator: Arc<dyn Replicator>,
+    pub(crate) backend: Arc<dyn Backend>,
     /// The client of each group.
     clients: Vec<Client>,
     pub(crate) transport: Arc<MemoryTransport>,
@@ -194,7 +194,7 @@ impl<'a> Cluster<'a> {
     pub(crate) fn check_findings(&self) -> Checked {
         let intact = self.running.iter().filter(|(id, _)| !self.damaged.contains(id));
         let mut findings =
-            intact.filter_map(|(id, it)| Some((id, it.replicator.metrics().damage.last?)));
+            intact.filter_map(|(id, it)| Some((id, it.backend.metrics().damage.last?)));
         findings
             .next()
             .map_or(Ok(()), |(id, it)| violation(format!("{id} is intact, but says: {it}")))
@@ -236,13 +236,13 @@ impl<'a> Cluster<'a> {
             transport.close().await;
             self.volumes[&id].lose_power();
         }
-        let replicator = opened?;
-        let session = Session::new(Arc::clone(&replicator)).expect("the system has random numbers");
+        let backend = opened?;
+        let session = Session::new(Arc::clone(&backend)).expect("the system has random numbers");
         let kv = Kv::new(Arc::new(session), &shards);
         let clients =
             self.groups().map(|it| Client::new(kv.clone(), it, readers.clone())).collect();
         let _activator = Activator::start(kv, drop);
-        self.running.insert(id, Node { replicator, clients, transport, _activator });
+        self.running.insert(id, Node { backend, clients, transport, _activator });
         Ok(())
     }
 
@@ -275,9 +275,9 @@ impl<'a> Cluster<'a> {
     pub(crate) async fn crash(&mut self, id: NodeId) {
         let Some(node) = self.running.remove(&id) else { return };
         self.cases.count("power cuts");
-        let applied = Vec::from_iter(node.replicator.status().groups.iter().map(|it| it.applied));
+        let applied = Vec::from_iter(node.backend.status().groups.iter().map(|it| it.applied));
         // The details can name hashes, which depend on the random ids of sessions.
-        let health = node.replicator.health().to_string();
+        let health = node.backend.health().to_string();
         let health = health.split(':').next().unwrap_or_default();
         (self.trace)(&format!("{id} loses power at the indexes {applied:?}; it was {health}"));
         let kept = self.disks[&id].fork(Keep::Random);
@@ -285,7 +285,7 @@ impl<'a> Cluster<'a> {
         self.disks.insert(id, kept).into_iter().for_each(|dead| dead.cut_at(dead.ops()));
         self.cases.add(&self.volumes[&id].lose_power());
         node.transport.close().await;
-        let _ = node.replicator.close().await;
+        let _ = node.backend.close().await;
     }
 
     /// Stops all nodes, and returns what the run has covered.
@@ -312,7 +312,7 @@ impl<'a> Cluster<'a> {
     /// Returns the status of a replica whose members are not exactly the cluster's nodes, all as
     /// voters.
     fn group_with_other_members(&self) -> Option<GroupStatus> {
-        let mut groups = self.running.values().flat_map(|it| it.replicator.status().groups);
+        let mut groups = self.running.values().flat_map(|it| it.backend.status().groups);
         groups.find(|it| it.members != self.ids || !it.learners.is_empty())
     }
 
@@ -349,7 +349,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) fn status(&self, id: NodeId) -> GroupStatus {
-        self.running[&id].replicator.status().groups.swap_remove(self.group.number() as usize)
+        self.running[&id].backend.status().groups.swap_remove(self.group.number() as usize)
     }
 
     pub(crate) fn has_stopped(&self, id: NodeId) -> bool {
@@ -357,7 +357,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn has_stopped_in(&self, id: NodeId, group: GroupId) -> bool {
-        match self.running[&id].replicator.health() {
+        match self.running[&id].backend.health() {
             Health::Waiting { reason } => reason.starts_with(&format!("{group} has stopped")),
             health => matches!(health, Health::Faulted { .. }),
         }
@@ -422,7 +422,7 @@ impl<'a> Cluster<'a> {
         match self.running.keys().find(|id| is_wrong(**id)) {
             Some(id) => violation(format!(
                 "{id} is correct, but is {}",
-                self.running[id].replicator.health()
+                self.running[id].backend.health()
             )),
             None => Ok(()),
         }
@@ -445,7 +445,7 @@ impl<'a> Cluster<'a> {
                     format!(
                         "; {id} has applied {}, and is {}",
                         self.status(*id).applied,
-                        node.replicator.health()
+                        node.backend.health()
                     )
                 });
                 return violation(format!("{failure}{}", states.collect::<String>()));
@@ -468,7 +468,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) async fn until_ready(&mut self) -> Checked {
-        let is_ready = |node: &Node| node.replicator.health() == Health::Ready;
+        let is_ready = |node: &Node| node.backend.health() == Health::Ready;
         self.until("a node is never ready", |it| it.running.values().all(is_ready)).await
     }
 

@@ -9,7 +9,7 @@ use quorate_host::{
     SwitchOptions, SwitchReport, VerifyReport,
 };
 use quorate_replicator::{
-    Capabilities, Driver, Env, GroupId, MonotonicClock, NodeId, OpenError, Registry, Replicator,
+    Capabilities, Driver, Env, GroupId, MonotonicClock, NodeId, OpenError, Registry, Backend,
     StateMachine,
 };
 
@@ -173,7 +173,7 @@ impl<D: EngineDriver> Driver for Registered<D> {
         table: D::Config,
         env: Env,
         machine: Box<dyn StateMachine>,
-    ) -> Result<Arc<dyn Replicator>, OpenError> {
+    ) -> Result<Arc<dyn Backend>, OpenError> {
         let driver = (self.make)(&self.config, Some(&env));
         Hosted::new(driver, self.host.clone()).open(table, env, machine).await
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
-use quorate_replicator::{Bytes, GroupStatus, NodeId, PeerState, Replicator};
+use quorate_replicator::{Bytes, GroupStatus, NodeId, PeerState, Backend};
 use quorate_transport_network::Introductions;
 use tokio::time::{Instant, sleep};
 
@@ -44,7 +44,7 @@ pub(super) struct Tender {
     settings: Settings,
     network: Arc<Network>,
     /// Weak, so that a dropped node stops.
-    replicator: Weak<dyn Replicator>,
+    backend: Weak<dyn Backend>,
     began: Instant,
     life: Arc<Life>,
     state: Mutex<State>,
@@ -84,7 +84,7 @@ impl Tender {
         settings: Settings,
         mut book: AddressBook,
         network: &Arc<Network>,
-        replicator: &Arc<dyn Replicator>,
+        backend: &Arc<dyn Backend>,
         life: Arc<Life>,
     ) -> Self {
         let node = network.node();
@@ -98,11 +98,11 @@ impl Tender {
             rival: None,
             founding: settings.own.founding,
         });
-        let (network, replicator) = (Arc::clone(network), Arc::downgrade(replicator));
-        Self { node, settings, network, replicator, life, began: Instant::now(), state }
+        let (network, backend) = (Arc::clone(network), Arc::downgrade(backend));
+        Self { node, settings, network, backend, life, began: Instant::now(), state }
     }
 
-    /// Runs until the replicator is gone.
+    /// Runs until the backend is gone.
     pub(super) async fn run(
         self: Arc<Self>,
         addresses: StartFile,
@@ -229,8 +229,8 @@ impl Tender {
             };
             reports.set(ProblemKind::VoterSilent, self.silent_voter(&groups[0].members));
             let Some((node, change)) = planned else { continue };
-            let (what, replicator) = (change.to_string(), self.replicator.upgrade()?);
-            match replicator.change_members(change, CHANGE_TIMEOUT).await {
+            let (what, backend) = (change.to_string(), self.backend.upgrade()?);
+            match backend.change_members(change, CHANGE_TIMEOUT).await {
                 Ok(()) => tracing::warn!(node = %self.node, "changed the members: {what}"),
                 Err(error) => {
                     tracing::info!(node = %self.node, "cannot {what} yet: {error}");
@@ -256,7 +256,7 @@ impl Tender {
     }
 
     fn observe(&self) -> Option<Observed> {
-        let status = self.replicator.upgrade()?.status();
+        let status = self.backend.upgrade()?.status();
         let (home, all) = (status.home_groups().len(), status.groups.len());
         // An added group counts once it is founded.
         let groups = status.groups.into_iter().enumerate();

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Accepted, Attempt, Bytes, Commit, Cursor, Decision, ReplicatorExt as _, Scope, SessionError,
+    Accepted, Attempt, Bytes, Commit, Cursor, Decision, BackendExt as _, Scope, SessionError,
     ShardKey, SubscribeError, Subscription,
 };
 
@@ -127,7 +127,7 @@ impl<S: ?Sized> Node<S> {
     /// looks like a put, a transaction shows both branches, and an expiry has no frame. A cache or
     /// an index needs `Node::watch`, once for each namespace; `docs/watch.md` has such a cache.
     ///
-    /// See [`subscribe_fn`](crate::ReplicatorExt::subscribe_fn).
+    /// See [`subscribe_fn`](crate::BackendExt::subscribe_fn).
     ///
     /// ```
     /// use quorate::{Config, Cursor, Node, Scope, ShardKey, Stateless};
@@ -149,7 +149,7 @@ impl<S: ?Sized> Node<S> {
     ///
     /// # Errors
     ///
-    /// As [`Replicator::subscribe`](crate::Replicator::subscribe).
+    /// As [`Backend::subscribe`](crate::Backend::subscribe).
     ///
     /// # Cancel safety
     ///
@@ -162,6 +162,6 @@ impl<S: ?Sized> Node<S> {
         + Send
         + 'static,
     ) -> Result<Subscription, SubscribeError> {
-        self.replicator.subscribe_fn(scope, from, handler).await
+        self.backend.subscribe_fn(scope, from, handler).await
     }
 }

@@ -46,7 +46,7 @@ impl<S: ?Sized> Node<S> {
     pub async fn ready(&self, within: Duration) -> Result<(), ReadError> {
         #[cfg(feature = "quic")]
         let deadline = self.clock.now().saturating_add(within);
-        wait_for_replay(&self.replicator, &*self.clock, within).await?;
+        wait_for_replay(&self.backend, &*self.clock, within).await?;
         #[cfg(feature = "quic")]
         self.life.settle(deadline.saturating_sub(self.clock.now())).await;
         Ok(())
@@ -64,12 +64,12 @@ impl<S: ?Sized> Node<S> {
     /// Fails if the node does not use a network transport.
     #[cfg(feature = "quic")]
     pub fn serve_clients(&self) -> Result<(), NodeError> {
-        let replicator = Arc::clone(&self.replicator);
+        let backend = Arc::clone(&self.backend);
         let service = match &self.problems.shards {
             Some(shards) => {
-                Service::new(replicator, shards).access_staleness_max(self.access_staleness_max)
+                Service::new(backend, shards).access_staleness_max(self.access_staleness_max)
             }
-            None => Service::for_custom_machine(replicator),
+            None => Service::for_custom_machine(backend),
         };
         let network = self.network()?;
         let service = service
@@ -116,10 +116,10 @@ impl<S: ?Sized> Node<S> {
     ///
     /// A dropped future leaves it unknown which groups make a checkpoint.
     pub async fn checkpoint(&self, within: Duration) -> Result<(), crate::Error> {
-        self.replicator.checkpoint(within).await.map_err(|error| match error {
+        self.backend.checkpoint(within).await.map_err(|error| match error {
             // No retry can succeed.
             AdminError::Refused { .. }
-                if self.replicator.status().durability == Durability::Memory =>
+                if self.backend.status().durability == Durability::Memory =>
             {
                 crate::Error::new(ErrorKind::Invalid, error)
             }
@@ -162,10 +162,10 @@ impl<S: ?Sized> Node<S> {
     /// Like [`close`](Self::close), and reports which nodes took over the leadership.
     #[doc(hidden)]
     pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
-        let Self { replicator, transport, locks, clock, cooler, activator, .. } = self;
+        let Self { backend, transport, locks, clock, cooler, activator, .. } = self;
         activator.iter().for_each(Activator::stop);
         let last_checkpoint = activator.as_ref().and_then(|_| {
-            let status = replicator.status();
+            let status = backend.status();
             match status.groups.iter().all(is_alone) {
                 _ if status.durability != Durability::Disk => None,
                 true => Some(LastCheckpoint::Required),
@@ -173,7 +173,7 @@ impl<S: ?Sized> Node<S> {
             }
         });
         let report = close::close(
-            &**replicator,
+            &**backend,
             transport.as_deref(),
             locks.as_ref(),
             &**clock,

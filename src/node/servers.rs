@@ -100,8 +100,8 @@ impl<S: ?Sized> Node<S> {
     #[cfg(feature = "quic")]
     #[doc(hidden)]
     pub fn any_authorizer(&self, principal: &str) -> Option<Authorizer> {
-        let (replicator, shards) = (Arc::clone(&self.replicator), self.problems.shards.as_ref()?);
-        Some(Authorizer::new(replicator, shards, principal, self.access_staleness_max))
+        let (backend, shards) = (Arc::clone(&self.backend), self.problems.shards.as_ref()?);
+        Some(Authorizer::new(backend, shards, principal, self.access_staleness_max))
     }
 
     /// Returns the stage of the node, which determines the requests that its ports may serve.

@@ -1,8 +1,8 @@
-//! The layers below the frame API: sessions, and the replicator.
+//! The layers below the frame API: sessions, and the backend.
 
 use std::sync::Arc;
 
-use quorate_replicator::{Replicator, Session};
+use quorate_replicator::{Backend, Session};
 
 use super::Node;
 
@@ -31,10 +31,10 @@ impl<S: ?Sized> Node<S> {
     ///
     /// Fails if the system's random source is unavailable.
     pub fn session(&self) -> std::io::Result<Session> {
-        Session::new(Arc::clone(&self.replicator))
+        Session::new(Arc::clone(&self.backend))
     }
 
-    /// Returns the replicator, the driver-independent interface for proposing frames.
+    /// Returns the backend, the driver-independent interface for proposing frames.
     ///
     /// ```
     /// use std::time::Duration;
@@ -47,11 +47,11 @@ impl<S: ?Sized> Node<S> {
     /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
     /// let (users, within) = (ShardKey::new("acme", "users")?, Duration::from_secs(10));
     /// let put = node.kv().put(&users, b"7", b"Ada", PutOptions::default()).await?;
-    /// let read = node.replicator().read_barrier(&users, Consistency::Linearizable, within).await?;
+    /// let read = node.backend().read_barrier(&users, Consistency::Linearizable, within).await?;
     /// assert!(read.index >= put.position.index);
     /// # Ok(()) }
     /// ```
-    pub fn replicator(&self) -> &Arc<dyn Replicator> {
-        &self.replicator
+    pub fn backend(&self) -> &Arc<dyn Backend> {
+        &self.backend
     }
 }

@@ -18,7 +18,7 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn status(&self) -> Status {
-        let mut status = self.replicator.status();
+        let mut status = self.backend.status();
         status.has_operators = Some(!self.operators.is_empty());
         status.problems = self.problems.find(&status);
         #[cfg(feature = "quic")]
@@ -44,7 +44,7 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn metrics(&self) -> Metrics {
-        let mut metrics = self.replicator.metrics();
+        let mut metrics = self.backend.metrics();
         metrics.backups = self.problems.reports.backups();
         metrics
     }
@@ -77,7 +77,7 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn events(&self) -> EventStream {
-        self.replicator.events()
+        self.backend.events()
     }
 
     /// Watches the leadership of `group`. Returns `None` if the node has no such group.
@@ -93,6 +93,6 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn watch_leadership(&self, group: GroupId) -> Option<LeadershipWatch> {
-        LeadershipWatch::new(&self.replicator, group)
+        LeadershipWatch::new(&self.backend, group)
     }
 }

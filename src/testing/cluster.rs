@@ -255,7 +255,7 @@ impl Cluster {
         disk.cut_at(disk.ops());
         transport.close().await;
         // The error reports the dead disk.
-        let _ = node.replicator().close().await;
+        let _ = node.backend().close().await;
     }
 
     /// Starts a node from its disk, after a [crash](Self::crash) if it is running.
@@ -281,7 +281,7 @@ impl Cluster {
 
     /// Starts a further node with the next id and an empty disk, and returns its id.
     ///
-    /// The node is no member until a [membership change](crate::Replicator::change_members) adds
+    /// The node is no member until a [membership change](crate::Backend::change_members) adds
     /// it. That change may name any address.
     ///
     /// # Errors

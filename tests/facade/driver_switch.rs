@@ -64,7 +64,7 @@ async fn switch_preserves_sessions_and_revisions() {
     assert_eq!(got.entry.unwrap().value, "20");
     assert_eq!(got.revision, 21);
     // A retry gets the original decision and is not applied again.
-    let again = node.replicator().propose(frame, LONG).await.unwrap();
+    let again = node.backend().propose(frame, LONG).await.unwrap();
     assert_eq!(again, Decision::Accept(first.clone()));
     assert!(first.position < report.groups[0].position);
     let put = node.kv().put(&settings, b"more", b"1", PutOptions::default()).await.unwrap();

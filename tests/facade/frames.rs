@@ -73,7 +73,7 @@ async fn groups_without_frames_need_no_position_after_a_switch() {
 
     let node = Node::open_with(config, Stateless).await.unwrap();
     let mut shards = (0..).map(|it| ShardKey::new("acme", &it.to_string()).unwrap());
-    let other = shards.find(|it| node.replicator().group(it) != last.group).unwrap();
+    let other = shards.find(|it| node.backend().group(it) != last.group).unwrap();
     let next = accept(&node, &other, b"").await;
     let (sender, handled) = mpsc::channel();
     let subscribed = node.subscribe(Scope::All, Cursor::after([last]), move |frames, _| {
@@ -90,7 +90,7 @@ async fn groups_without_frames_need_no_position_after_a_switch() {
 async fn history_id_changes_only_with_the_history() {
     let history_id = async |config: &Config| {
         let node = Node::open_with(config.clone(), Stateless).await.unwrap();
-        let id = node.replicator().history_id(MINUTE).await;
+        let id = node.backend().history_id(MINUTE).await;
         node.checkpoint(MINUTE).await.unwrap();
         node.close().await.unwrap();
         id

@@ -15,7 +15,7 @@ use quorate::moves::{MoveError, Moves};
 use quorate::shard::envelope::{encode_op, open_answer};
 use quorate::{
     Config, Cursor, Decision, Frame, FrameId, GroupId, Kv, Moved, Node, ProposeError,
-    ReplicatorExt as _, Scope, Session, SessionError, SessionId, ShardKey, SubscriptionEnd,
+    BackendExt as _, Scope, Session, SessionError, SessionId, ShardKey, SubscriptionEnd,
 };
 use serde::Serialize;
 
@@ -235,7 +235,7 @@ async fn retry_after_a_move_gets_the_answer_of_the_old_group() {
 #[tokio::test]
 async fn frames_and_subscriptions_without_an_address_learn_of_the_move() {
     let (node, shard) = (in_memory().await, shard());
-    let replicator = node.replicator();
+    let replicator = node.backend();
     node.moves().move_to(&shard, ADDED, WITHIN).await.unwrap();
     let ends = replicator.accepted(Scope::Shard(shard.clone()), Cursor::now()).await.unwrap();
     let end = ends.subscription().ended().await;
@@ -268,7 +268,7 @@ async fn stored_cursor_never_passes_a_move_although_the_namespace_has_returned()
         }
         let mut stored = Cursor::beginning();
         for expected in [1, 0] {
-            let stream = node.replicator().accepted(Scope::Shard(shard.clone()), stored).await;
+            let stream = node.backend().accepted(Scope::Shard(shard.clone()), stored).await;
             let mut stream = stream.unwrap();
             let frames =
                 tokio::time::timeout(WITHIN, stream.by_ref().collect::<Vec<_>>()).await.unwrap();
@@ -335,7 +335,7 @@ async fn only_administrators_move_and_an_added_group_enforces_the_rules() {
     node.close().await.unwrap();
     let node = Node::open(config(directory.path(), 1)).await.unwrap();
     let [alice, bob] = ["alice", "bob"].map(|name| {
-        let caller = Caller::new(Arc::clone(node.replicator()), node.shards(), name);
+        let caller = Caller::new(Arc::clone(node.backend()), node.shards(), name);
         Kv::new(Arc::new(Session::new(Arc::new(caller)).unwrap()), node.shards())
     });
     put(&alice, &shard, b"first").await;

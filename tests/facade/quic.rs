@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::kv::{KvReadError, PutOptions, ReadOptions};
 use quorate::{
     Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeBuilder, NodeId, ReadError,
-    ReplicatorExt as _, Scope, ShardKey, SubscriptionEnd, builtin,
+    BackendExt as _, Scope, ShardKey, SubscriptionEnd, builtin,
 };
 use quorate_conformance::until_async;
 use quorate_transport_network::{Authority, Subject, Validity};
@@ -102,8 +102,8 @@ async fn remote_subscription_ends_at_a_panic_and_in_another_history() {
     }
     nodes[0].serve_clients().unwrap();
     let client = Client::connect(client).await.unwrap();
-    let remote = client.replicator();
-    let id = nodes[0].replicator().history_id(within).await.unwrap();
+    let remote = client.backend();
+    let id = nodes[0].backend().history_id(within).await.unwrap();
     assert_eq!(remote.history_id(within).await, Ok(id));
     let panics = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| panic!("on purpose")).await;
     let runs = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| Ok(())).await;
@@ -138,7 +138,7 @@ async fn subscription_that_began_without_a_quorum_ends_when_older_data_is_put_ba
     let open_both = async |data| <[Node; 2]>::from(tokio::join!(open(1, data), open(2, data)));
     let close = async |nodes: [Node; 2]| {
         for node in nodes {
-            node.replicator().close().await.unwrap();
+            node.backend().close().await.unwrap();
         }
     };
     let (shard, within) = (ShardKey::new("acme", "colours").unwrap(), Duration::from_secs(60));
@@ -147,7 +147,7 @@ async fn subscription_that_began_without_a_quorum_ends_when_older_data_is_put_ba
     let [first, second] = open_both("data").await;
     let client = Client::connect(client).await.unwrap();
     second.close().await.unwrap();
-    let remote = client.replicator();
+    let remote = client.backend();
     let subscription = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| Ok(())).await.unwrap();
     let write = async |node: &Node| {
         let commit = node.kv().session().propose(&shard, put.clone(), within).await.unwrap();
@@ -200,7 +200,7 @@ async fn built_in_store_keeps_its_access_rules_when_it_is_opened_as_a_custom_mac
     node.serve_clients().unwrap();
     client.nodes.insert(NodeId::new(1), node.network_status().unwrap().listens_on.to_string());
     let client = Client::connect(client).await.unwrap();
-    let refused = client.replicator().accepted(Scope::All, Cursor::beginning()).await.unwrap_err();
+    let refused = client.backend().accepted(Scope::All, Cursor::beginning()).await.unwrap_err();
     assert_eq!(refused.kind(), quorate::ErrorKind::Denied, "{refused}");
     client.close().await;
     node.close().await.unwrap();
@@ -233,7 +233,7 @@ async fn client_of_a_split_cluster_uses_only_the_newest_timeline() {
     // On a slow machine a client may meet only the old half, which it cannot tell from a whole.
     let connect = || Client::connect(client.clone());
     let is_in_new_half = |client: &Result<Client, _>| {
-        client.as_ref().is_ok_and(|it| it.replicator().status().node == NodeId::new(2))
+        client.as_ref().is_ok_and(|it| it.backend().status().node == NodeId::new(2))
     };
     let within = Duration::from_secs(60);
     let client =

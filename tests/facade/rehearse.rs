@@ -152,13 +152,13 @@ impl History {
 
 async fn propose(node: &Node<()>, batches: &[&[&str]]) -> Vec<Position> {
     let (session, shard) = (SessionId::random().unwrap(), ShardKey::new("bank", "ann").unwrap());
-    node.replicator().propose(Frame::open_session(session, shard.clone()), WITHIN).await.unwrap();
+    node.backend().propose(Frame::open_session(session, shard.clone()), WITHIN).await.unwrap();
     let (mut serials, mut positions) = (1.., Vec::new());
     for amounts in batches {
         let frames = amounts.iter().zip(&mut serials).map(|(amount, serial)| {
             Frame::new(FrameId { session, serial }, shard.clone(), amount.to_string())
         });
-        for decision in node.replicator().propose_many(frames.collect(), WITHIN).await.unwrap() {
+        for decision in node.backend().propose_many(frames.collect(), WITHIN).await.unwrap() {
             let Decision::Accept(commit) = decision else { panic!("{decision:?}") };
             positions.push(commit.position);
         }

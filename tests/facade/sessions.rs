@@ -128,6 +128,6 @@ async fn dropped_session_ends_unless_the_program_can_still_use_its_id() {
     assert_eq!(others().await, 2);
     drop(kept);
     assert_eq!(others().await, 1);
-    assert_eq!(node.replicator().propose(frame, TIMEOUT).await, Ok(Decision::Accept(first)));
+    assert_eq!(node.backend().propose(frame, TIMEOUT).await, Ok(Decision::Accept(first)));
     node.close().await.unwrap();
 }

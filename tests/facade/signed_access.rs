@@ -116,7 +116,7 @@ async fn only_the_key_of_a_principal_writes_in_its_name() {
     assert!(!may_put(cluster.node.kv()).await);
     let attempt = alice.kv().session().begin(&shard(), Op::put(b"key", b"").encode(), None);
     let mut frames = [attempt.frame().clone()];
-    alice.replicator().signer().unwrap().unwrap().sign(&mut frames).unwrap();
+    alice.backend().signer().unwrap().unwrap().sign(&mut frames).unwrap();
     let [copied] = frames;
     let forged = cluster.node.kv().session().propose(&shard(), copied.payload, MINUTE).await;
     let error = forged.unwrap_err().to_string();

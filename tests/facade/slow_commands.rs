@@ -37,7 +37,7 @@ async fn other_group_answers_during_the_second_slow_command() {
     let [slow, other] = [0, 1].map(|group| {
         let mut shards = (0..).map(|it| ShardKey::new("acme", &format!("n{it}")).unwrap());
         node.state::<Work>(
-            &shards.find(|it| node.replicator().group(it).number() == group).unwrap(),
+            &shards.find(|it| node.backend().group(it).number() == group).unwrap(),
         )
     });
     slow.propose(true).await.unwrap();

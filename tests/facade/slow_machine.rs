@@ -93,7 +93,7 @@ async fn assert_calls_time_out(blocks_in_validate: bool) {
     let gate = Some(gate).into();
     let machine = Slow { gate, blocks_in_validate, begun: Some(begun), ..Slow::default() };
     let node = Node::open_with(Config::in_memory(), machine).await.unwrap();
-    let (session, replicator, shard) = (node.session().unwrap(), node.replicator(), shard());
+    let (session, replicator, shard) = (node.session().unwrap(), node.backend(), shard());
     let blocked = async {
         begins.recv().await.unwrap();
         assert!(session.propose(&shard, "", SHORT).await.unwrap_err().may_commit());
@@ -124,7 +124,7 @@ async fn assert_calls_time_out(blocks_in_validate: bool) {
 #[tokio::test]
 async fn leader_keeps_leading_and_other_groups_go_on_while_apply_blocks() {
     use quorate::testing::MemoryHub;
-    use quorate::{NodeBuilder, NodeId, ReplicatorExt as _};
+    use quorate::{NodeBuilder, NodeId, BackendExt as _};
 
     let (hub, (begun, mut begins)) = (MemoryHub::new(1), unbounded_channel());
     let mut opens = Vec::new();
@@ -139,7 +139,7 @@ async fn leader_keeps_leading_and_other_groups_go_on_while_apply_blocks() {
         NodeBuilder::new(config).transport(transport).open_with(machine)
     });
     let nodes = futures_util::future::try_join_all(opening).await.unwrap();
-    let (session, replicator) = (nodes[0].session().unwrap(), nodes[0].replicator());
+    let (session, replicator) = (nodes[0].session().unwrap(), nodes[0].backend());
     let [blocked, other] = &replicator.shard_of_each_group()[..] else { panic!("two groups") };
     let meanwhile = async {
         for _ in &nodes {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate::kv::PutOptions;
 use quorate::shard::{Extension, Refusal, ShardContext, ShardsBuilder, Table, envelope};
 use quorate::{
-    Config, ErrorKind, Node, NodeBuilder, NodeError, OpenError, ReplicatorExt as _, ShardKey,
+    Config, ErrorKind, Node, NodeBuilder, NodeError, OpenError, BackendExt as _, ShardKey,
     builtin,
 };
 
@@ -197,7 +197,7 @@ async fn checkpoint_covers_every_group_and_fails_on_a_closed_node() {
     config.shard.groups = 3;
     let node = Node::open(config).await.unwrap();
     for round in 0..2 {
-        for shard in node.replicator().shard_of_each_group() {
+        for shard in node.backend().shard_of_each_group() {
             let options = PutOptions::default().within(WITHIN);
             node.kv().put(&shard, b"key", &[round], options).await.unwrap();
         }

@@ -178,7 +178,7 @@ impl AuthorizedReads {
     /// Waits for a linearizable barrier, which many gets in the group of `shard` can share.
     pub(crate) async fn barrier(&self, shard: &ShardKey, within: Duration) -> Barrier {
         let level = Consistency::Linearizable;
-        Barrier(self.rights.replicator.read_barrier(shard, level, within).await.map(drop))
+        Barrier(self.rights.backend.read_barrier(shard, level, within).await.map(drop))
     }
 
     /// Reads a key after a barrier in its group, which has also made the rules current.

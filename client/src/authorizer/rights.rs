@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use quorate_replicator::{Consistency, ReadError, Replicator, ShardKey};
+use quorate_replicator::{Consistency, ReadError, Backend, ShardKey};
 use quorate_shard::Shards;
 use quorate_shard::access::{Denial, Policy, Right};
 use quorate_shard::kv::{Applied, KvReadError, OrgReadOptions, Reads as _};
@@ -83,7 +83,7 @@ impl<'a> Need<'a> {
 pub(super) struct Rights {
     // The next three fields check no right.
     pub(super) applied: Applied,
-    pub(super) replicator: Arc<dyn Replicator>,
+    pub(super) backend: Arc<dyn Backend>,
     pub(super) shards: Shards,
     pub(super) account: Arc<Account>,
     principal: Box<str>,
@@ -92,14 +92,14 @@ pub(super) struct Rights {
 
 impl Rights {
     pub(super) fn new(
-        replicator: Arc<dyn Replicator>,
+        backend: Arc<dyn Backend>,
         shards: &Shards,
         principal: &str,
         staleness_max: Duration,
     ) -> Self {
         Self {
-            applied: Applied::new(Arc::clone(&replicator), shards),
-            replicator,
+            applied: Applied::new(Arc::clone(&backend), shards),
+            backend,
             shards: shards.clone(),
             account: shards.accountant::<Accounts>().of(principal),
             principal: principal.into(),
@@ -146,7 +146,7 @@ impl Rights {
         };
         let confirmed = match need.shard() {
             Some(shard) => {
-                let barrier = self.replicator.read_barrier(shard, level, within).await;
+                let barrier = self.backend.read_barrier(shard, level, within).await;
                 barrier.map(drop).map_err(KvReadError::from)
             }
             None => {
@@ -198,7 +198,7 @@ pub(super) fn refused(denial: Denial) -> KvReadError {
     KvReadError::Refused(denial.into())
 }
 
-/// Converts an error for a method of `Replicator`. A new variant for denials would be unreadable
+/// Converts an error for a method of `Backend`. A new variant for denials would be unreadable
 /// for released clients.
 pub(super) fn read_error(error: KvReadError) -> ReadError {
     match (error.denial(), error) {

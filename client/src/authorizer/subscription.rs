@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::{
-    Accepted, Cursor, Handler, HandlerError, Position, Replicator, Scope, SubscribeError,
+    Accepted, Cursor, Handler, HandlerError, Position, Backend, Scope, SubscribeError,
     Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
 };
 use quorate_shard::access::{Caller, Denial, Right};
@@ -79,7 +79,7 @@ impl AuthorizedHandler {
         self.denial.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// `cursor` is `None` if the replicator passes none.
+    /// `cursor` is `None` if the backend passes none.
     async fn deliver(
         &self,
         batch: &[Accepted],

@@ -8,7 +8,7 @@ use quorate_client::{Authorizer, Client, ClientConfig};
 use quorate_conformance::until_async;
 use quorate_replicator::{
     AcceptedStream, BackupRequest, Consistency, Cursor, FrameId, GroupId, MemberChange, NodeId,
-    ReadError, ReplicatorExt as _, Scope, SessionId, ShardKey, SubscribeError, SubscriptionEnd,
+    ReadError, BackendExt as _, Scope, SessionId, ShardKey, SubscribeError, SubscriptionEnd,
 };
 use quorate_shard::Kv;
 use quorate_shard::access::{Access, Denial, ROOT, Right};
@@ -55,7 +55,7 @@ async fn subscribe(
     scope: &Scope,
     from: &Cursor,
 ) -> Result<AcceptedStream, SubscribeError> {
-    let replicator = client.replicator();
+    let replicator = client.backend();
     let is_answered = |begun: &Result<_, _>| match begun {
         Err(SubscribeError::Unreachable { problem }) => Denial::from_reason(problem).is_some(),
         _ => true,
@@ -67,7 +67,7 @@ async fn subscribe(
 /// Sends every request that concerns the namespace `name` or the whole cluster, and returns the
 /// answers as text.
 async fn probe(client: &Client, name: &str) -> Vec<String> {
-    let (kv, replicator, shard) = (client.kv(), client.replicator(), &shard(name));
+    let (kv, replicator, shard) = (client.kv(), client.backend(), &shard(name));
     let mut answers = Vec::new();
     let mut add = |answer: &dyn std::fmt::Debug| answers.push(format!("{answer:?}"));
     let bounded = Consistency::Bounded(WITHIN);
@@ -136,7 +136,7 @@ async fn principal_learns_nothing_of_a_forbidden_namespace() {
     let observe = async || {
         let mut denied = probe(&ann, "acme/secret").await;
         denied.extend(probe(&stranger, "acme/secret").await);
-        let (replicator, secret) = (stranger.replicator(), shard("acme/secret"));
+        let (replicator, secret) = (stranger.backend(), shard("acme/secret"));
         let barrier = replicator.read_barrier(&secret, Consistency::Local, WITHIN).await;
         denied.push(format!("{barrier:?}"));
         let status = ann.statuses(WITHIN).await.remove(0).1.unwrap();

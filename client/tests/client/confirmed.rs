@@ -12,7 +12,7 @@ use quorate_driver_quorum::QuorumDriver;
 use quorate_lock::{LockError, LockExtension, LockOptions};
 use quorate_replicator::{
     Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, NodeId, Position, ProposeError,
-    ReadError, Rejection, Replicator, Resource, SessionId, ShardKey, Status,
+    ReadError, Rejection, Backend, Resource, SessionId, ShardKey, Status,
 };
 use quorate_shard::kv::{KvReadError, Op, OrgReadOptions, PutOptions, ReadOptions, Scan};
 use quorate_shard::state::{Context, Replicated};
@@ -55,8 +55,8 @@ enum Lie {
 
 #[derive(Debug)]
 struct Liar {
-    real: Arc<dyn Replicator>,
-    other: Arc<dyn Replicator>,
+    real: Arc<dyn Backend>,
+    other: Arc<dyn Backend>,
     lie: Mutex<Lie>,
 }
 
@@ -68,7 +68,7 @@ impl Liar {
 
 #[async_trait]
 impl Script for Liar {
-    fn inner(&self) -> Option<&dyn Replicator> {
+    fn inner(&self) -> Option<&dyn Backend> {
         Some(&*self.real)
     }
 
@@ -207,7 +207,7 @@ async fn liar_fools_only_a_client_that_does_not_confirm() {
         "eve"
     );
     assert!(gets_lock(&fooled).await);
-    assert_eq!(fooled.replicator().status().groups.len(), 1);
+    assert_eq!(fooled.backend().status().groups.len(), 1);
 
     let (resource, cause) = (Resource::Frames, || "trust me".to_owned());
     let lies = [
@@ -258,9 +258,9 @@ async fn liar_fools_only_a_client_that_does_not_confirm() {
         let commit = kv.session().resume(attempt.clone(), WITHIN).await.unwrap();
         assert!(commit.proof.is_some());
         let barrier =
-            client.replicator().read_barrier(&shard, Consistency::Linearizable, WITHIN).await;
+            client.backend().read_barrier(&shard, Consistency::Linearizable, WITHIN).await;
         assert!(barrier.unwrap().index >= commit.position.index);
-        let decision = client.replicator().decision(&shard, attempt.frame().id, WITHIN).await;
+        let decision = client.backend().decision(&shard, attempt.frame().id, WITHIN).await;
         assert_eq!(decision, Ok(Decision::Accept(commit)));
         let change = loop {
             if let WatchEvent::Change { change, .. } = watch.next().await.unwrap() {
@@ -272,7 +272,7 @@ async fn liar_fools_only_a_client_that_does_not_confirm() {
         let never_opened = FrameId { session: SessionId::new([3; 16]), serial: 1 };
         let frame = Frame::new(never_opened, shard.clone(), Op::put(b"k", b"").encode());
         assert_eq!(
-            client.replicator().propose(frame, WITHIN).await,
+            client.backend().propose(frame, WITHIN).await,
             Err(ProposeError::SessionEnded)
         );
     }
@@ -315,7 +315,7 @@ async fn disagreement_is_never_a_refusal() {
     for refusal in refusals {
         *consortium.liar.lie.lock().unwrap() = Lie::Denial(refusal);
         let open = Frame::open_session(SessionId::new([3; 16]), shard());
-        let replicator = client.replicator();
+        let replicator = client.backend();
         let answer =
             until_async("a call", WITHIN, || replicator.propose(open.clone(), short), was_sent);
         assert_eq!(answer.await, Ok(Decision::Timeout));

@@ -40,7 +40,7 @@ fn client_reports_the_end_of_its_runtime() {
     lasting.block_on(async {
         let options = PutOptions::default().within(WITHIN);
         let error = client.kv().put(&shard(), b"key", b"value", options).await.unwrap_err();
-        let replicator = client.replicator();
+        let replicator = client.backend();
         let health = [replicator.health(), replicator.status().health].map(|it| it.to_string());
         for message in health.into_iter().chain([error.to_string()]) {
             assert!(message.contains("the client was connected has shut down"), "{message}");

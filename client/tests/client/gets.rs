@@ -9,7 +9,7 @@ use quorate_client::Client;
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_driver_raft::RaftDriver;
 use quorate_replicator::{
-    Consistency, Decision, Frame, NodeId, Position, ProposeError, ReadError, Replicator, ShardKey,
+    Consistency, Decision, Frame, NodeId, Position, ProposeError, ReadError, Backend, ShardKey,
 };
 use quorate_shard::kv::{Got, KvReadError, PutOptions, ReadOptions};
 use tokio::sync::{mpsc, oneshot};
@@ -26,13 +26,13 @@ type Gate = oneshot::Sender<Result<(), ReadError>>;
 /// A node whose barriers wait for the test.
 #[derive(Debug)]
 struct Gated {
-    inner: Arc<dyn Replicator>,
+    inner: Arc<dyn Backend>,
     barriers: mpsc::UnboundedSender<Gate>,
 }
 
 #[async_trait]
 impl Script for Gated {
-    fn inner(&self) -> Option<&dyn Replicator> {
+    fn inner(&self) -> Option<&dyn Backend> {
         Some(&*self.inner)
     }
 

@@ -10,7 +10,7 @@ use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_conformance::until;
 use quorate_driver_raft::RaftDriver;
 use quorate_replicator::{
-    BackupRequest, Consistency, Decision, EventStream, Frame, NodeId, ProposeError, Replicator,
+    BackupRequest, Consistency, Decision, EventStream, Frame, NodeId, ProposeError, Backend,
 };
 use tokio::time::timeout;
 
@@ -22,13 +22,13 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// Counts connections, each of which asks for the events once.
 #[derive(Debug)]
 struct Counting {
-    inner: Arc<dyn Replicator>,
+    inner: Arc<dyn Backend>,
     connections: AtomicU64,
 }
 
 #[async_trait]
 impl Script for Counting {
-    fn inner(&self) -> Option<&dyn Replicator> {
+    fn inner(&self) -> Option<&dyn Backend> {
         Some(&*self.inner)
     }
 
@@ -60,7 +60,7 @@ async fn backup_learns_the_stage_within_its_timeout() {
     let client = served.client(&[0]).await;
     let backup = async |within| {
         let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-        timeout(WITHIN, client.replicator().backup(request, within)).await.expect("an answer")
+        timeout(WITHIN, client.backend().backup(request, within)).await.expect("an answer")
     };
     for stage in [Stage::Waiting, Stage::CatchingUp, Stage::Removed] {
         life.enter(stage);

@@ -17,7 +17,7 @@ use quorate_conformance::{until, until_async};
 use quorate_driver_quorum::QuorumDriver;
 use quorate_replicator::{
     Bytes, DecidedBatch, Decision, Durability, Frame, FrameId, GroupId, MemberChange, Moved,
-    NodeId, ProposeError, ReadError, Rejection, Replicator, SessionId, ShardKey, Status,
+    NodeId, ProposeError, ReadError, Rejection, Backend, SessionId, ShardKey, Status,
 };
 use quorate_shard::kv::{Op, ReadOptions};
 use tempfile::TempDir;
@@ -100,13 +100,13 @@ enum Lie {
 /// A node that reports n1 as the leader, and may lie.
 #[derive(Debug)]
 struct Node {
-    inner: Arc<dyn Replicator>,
+    inner: Arc<dyn Backend>,
     lie: Option<Lie>,
 }
 
 #[async_trait]
 impl Script for Node {
-    fn inner(&self) -> Option<&dyn Replicator> {
+    fn inner(&self) -> Option<&dyn Backend> {
         Some(&*self.inner)
     }
 
@@ -213,7 +213,7 @@ pub(crate) fn was_sent<T>(answer: &Result<T, ProposeError>) -> bool {
 }
 
 fn node_of(client: &Client) -> NodeId {
-    client.replicator().status().node
+    client.backend().status().node
 }
 
 /// A batch that four other validators have decided in a cluster of the same name.
@@ -243,13 +243,13 @@ async fn accepts_carry_independently_verifiable_proofs() {
     let session = client.session().unwrap();
     let id = FrameId { session: session.id(), serial: 1 };
     let opened = Frame::open_session(session.id(), shard());
-    let opened = client.replicator().propose(opened, WITHIN).await.unwrap().accepted().unwrap();
+    let opened = client.backend().propose(opened, WITHIN).await.unwrap().accepted().unwrap();
     // Several frames of one batch, and one that is decided already.
     let frames: Vec<_> = (1..=40)
         .map(|serial| Frame::new(FrameId { serial, ..id }, shard(), payload(&serial.to_string())))
         .collect();
-    let decided = client.replicator().propose_many(frames.clone(), WITHIN).await.unwrap();
-    let again = client.replicator().propose(frames[3].clone(), WITHIN).await.unwrap();
+    let decided = client.backend().propose_many(frames.clone(), WITHIN).await.unwrap();
+    let again = client.backend().propose(frames[3].clone(), WITHIN).await.unwrap();
     assert_eq!(again, decided[3]);
     let commits = decided.into_iter().map(|decision| decision.accepted().unwrap());
     for (serial, commit) in (0..).zip([opened].into_iter().chain(commits)) {
@@ -260,7 +260,7 @@ async fn accepts_carry_independently_verifiable_proofs() {
     }
     // A client without a genesis gets no proof.
     let believing = served.client(&[0, 1]).await;
-    let decision = believing.replicator().propose(frames[0].clone(), WITHIN).await.unwrap();
+    let decision = believing.backend().propose(frames[0].clone(), WITHIN).await.unwrap();
     assert_eq!(decision.accepted().unwrap().proof, None);
     for client in [client, believing] {
         client.close().await;
@@ -310,7 +310,7 @@ async fn client_leaves_a_lying_node_without_duplicating_writes() {
         let frame = Frame::new(id, shard(), payload("unknown"));
         let within = Duration::from_millis(300);
         // A call that ends while the client reconnects has sent nothing.
-        let replicator = alone.replicator();
+        let replicator = alone.backend();
         let one = || replicator.propose(frame.clone(), within);
         assert_eq!(until_async("a call", WITHIN, one, was_sent).await, Ok(Decision::Timeout));
         let many = || replicator.propose_many(vec![frame.clone()], within);
@@ -333,7 +333,7 @@ async fn true_refusals_are_believed_although_one_node_contradicts_them() {
         let client = served.client_with(config.clone(), nodes).await;
         let first = NodeId::new(1);
         until("the client is with the first", WITHIN, || node_of(&client), |it| *it == first).await;
-        let (replicator, session) = (client.replicator(), SessionId::random().unwrap());
+        let (replicator, session) = (client.backend(), SessionId::random().unwrap());
         let frame = |key| Frame::new(FrameId { session, serial: 1 }, shard(), payload(key));
         let unopened = (0..8).map(|_| replicator.propose(frame("one"), WITHIN));
         for answer in futures_util::future::join_all(unopened).await {
@@ -370,7 +370,7 @@ async fn find_the_proof(second: Lie, clients: usize) {
     // The order of the nodes after the leader is random.
     for _ in 0..clients {
         let client = served.client_with(config.clone(), &[0, 1, last]).await;
-        let opened = client.replicator().propose(other_frame(), WITHIN).await.unwrap();
+        let opened = client.backend().propose(other_frame(), WITHIN).await.unwrap();
         assert!(opened.accepted().is_some());
         client.close().await;
     }
@@ -388,14 +388,14 @@ async fn only_the_unprovable_frame_of_a_call_is_unknown() {
         Frame::new(FrameId { session, serial }, shard(), payload(&serial.to_string()))
     };
     let opened = Frame::open_session(session, shard());
-    client.replicator().propose(opened, WITHIN).await.unwrap().accepted().unwrap();
-    let old = client.replicator().propose(frame(1), WITHIN).await.unwrap().accepted().unwrap();
+    client.backend().propose(opened, WITHIN).await.unwrap().accepted().unwrap();
+    let old = client.backend().propose(frame(1), WITHIN).await.unwrap().accepted().unwrap();
     client.close().await;
 
     let forgotten = Some(Lie::NoProofUpTo(old.position.index));
     set_lies(&served, &[forgotten.clone(), forgotten]).await;
     let client = served.client_with(config, &[0, 1]).await;
-    let decided = client.replicator().propose_many(vec![frame(1), frame(2)], WITHIN).await.unwrap();
+    let decided = client.backend().propose_many(vec![frame(1), frame(2)], WITHIN).await.unwrap();
     assert_eq!(decided[0], Decision::Timeout);
     assert!(decided[1].clone().accepted().is_some(), "{decided:?}");
     let first = NodeId::new(1);
@@ -453,7 +453,7 @@ async fn client_follows_validator_changes() {
     config.known_changes = vec![known];
     // The first node withholds the changes.
     let client = served.client_with(config.clone(), &[0, 1]).await;
-    let decided = client.replicator().propose(other_frame(), WITHIN).await.unwrap();
+    let decided = client.backend().propose(other_frame(), WITHIN).await.unwrap();
     assert!(decided.accepted().is_some());
     client.close().await;
     let other = Tip { id: [7; 32], ..known };

@@ -33,7 +33,7 @@ fn put() -> PutOptions<'static> {
 }
 
 fn node_of(client: &Client) -> NodeId {
-    client.replicator().status().node
+    client.backend().status().node
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,7 +104,7 @@ async fn the_leader_is_followed() {
     let client = served.client(&[0, 1, 2]).await;
     until("the client is with the leader", WITHIN, || node_of(&client), |it| *it == leader).await;
     let next = NodeId::new(leader.number() % 3 + 1);
-    client.replicator().transfer(GroupId::new(0), next, WITHIN).await.unwrap();
+    client.backend().transfer(GroupId::new(0), next, WITHIN).await.unwrap();
     until("the client is with the new leader", WITHIN, || node_of(&client), |it| *it == next).await;
     client.kv().put(&shard(), b"a", b"1", put()).await.unwrap();
     // A client that knows only a follower stays with it, and the follower forwards its frames.
@@ -192,7 +192,7 @@ async fn subscription_resumes_on_another_node() {
     let client = served.client(&[0, 1, 2]).await;
     client.kv().put(&shard(), b"before", b"", put()).await.unwrap();
     let collector = Arc::new(Collector::default());
-    let replicator = client.replicator();
+    let replicator = client.backend();
     let handler = Arc::clone(&collector) as _;
     let subscription =
         replicator.subscribe(Scope::Shard(shard()), Cursor::now(), handler).await.unwrap();
@@ -208,7 +208,7 @@ async fn subscription_resumes_on_another_node() {
         until(
             "the client is with another node",
             WITHIN,
-            || client.replicator().status(),
+            || client.backend().status(),
             |status| status.health == Health::Ready && status.node.number() as usize - 1 != node,
         )
         .await;
@@ -234,7 +234,7 @@ async fn subscription_resumes_on_another_node() {
 async fn a_subscription_too_many_is_refused_and_disturbs_no_other() {
     let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = served.client(&[0]).await;
-    let replicator = client.replicator();
+    let replicator = client.backend();
     let subscribe = async || {
         let collector = Arc::new(Collector::default());
         let handler = Arc::clone(&collector) as _;
@@ -272,7 +272,7 @@ async fn unreachable_cluster_error_names_each_node() {
     until(
         "the loss is noticed",
         WITHIN,
-        || client.replicator().status().health,
+        || client.backend().status().health,
         |it| *it != Health::Ready,
     )
     .await;
@@ -295,7 +295,7 @@ async fn a_node_that_does_not_serve_is_left_for_one_that_does() {
     let served = Served::open_kv(RaftCluster::steady, 3).await;
     let [one, two, three] = [1, 2, 3].map(NodeId::new);
     let client = served.client(&[0, 1, 2]).await;
-    let replicator = client.replicator();
+    let replicator = client.backend();
     // Removed nodes stay in the waiting state.
     replicator.transfer(GroupId::new(0), one, WITHIN).await.unwrap();
     for node in [two, three] {
@@ -334,7 +334,7 @@ async fn a_node_that_was_removed_is_left_though_its_leader_is_gone() {
     let served = Served::open_kv(RaftCluster::steady, 3).await;
     let [one, two, three] = [1, 2, 3].map(NodeId::new);
     let client = served.client(&[0, 1, 2]).await;
-    let replicator = client.replicator();
+    let replicator = client.backend();
     replicator.transfer(GroupId::new(0), one, WITHIN).await.unwrap();
     replicator.change_members(MemberChange::Remove { node: three }, WITHIN).await.unwrap();
     let removed = || served.cluster.node(three).status();
@@ -394,7 +394,7 @@ async fn silent_node_does_not_block_failover() {
     let client = served.client(&[0, 1]).await;
     assert_eq!(node_of(&client), NodeId::new(2));
     served.close_endpoint(1).await;
-    let health = || client.replicator().status().health;
+    let health = || client.backend().status().health;
     let is_given_up = |health: &Health| match health {
         Health::Waiting { reason } => reason.contains("sent no status within"),
         _ => false,
@@ -441,7 +441,7 @@ async fn subscriber_gets_the_replies_to_frames_that_it_does_not_read_from_the_lo
     let replies = Arc::new(Replies::default());
     let (scope, handler) = (Scope::Shard(shard.clone()), Arc::clone(&replies));
     let _subscription =
-        client.replicator().subscribe(scope, Cursor::beginning(), handler).await.unwrap();
+        client.backend().subscribe(scope, Cursor::beginning(), handler).await.unwrap();
     kv.put(&shard, b"key", b"new", put()).await.unwrap();
     kv.put(&shard, b"other", b"new", put()).await.unwrap();
 

@@ -10,7 +10,7 @@ use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_conformance::until_async;
 use quorate_driver_quorum::QuorumDriver;
 use quorate_replicator::{
-    Decision, Durability, Frame, FrameId, LogTime, NodeId, ProposeError, Replicator, Session,
+    Decision, Durability, Frame, FrameId, LogTime, NodeId, ProposeError, Backend, Session,
     SessionError, ShardKey, Status,
 };
 use quorate_shard::kv::{Op, PutOptions, ReadOptions};
@@ -54,7 +54,7 @@ async fn client_with_genesis_signs_automatically() {
         let got = client.kv().get(&shard(), key.as_bytes(), options).await.unwrap();
         assert_eq!(got.entry.unwrap().value, "value");
 
-        let replicator = client.replicator();
+        let replicator = client.backend();
         let signer = replicator.signer().unwrap().expect("the genesis wants frames signed");
         let open = signer.open_session(&shard(), &replicator.status()).unwrap();
         replicator.propose(open, WITHIN).await.unwrap().accepted().unwrap();
@@ -91,11 +91,11 @@ async fn unsigned_frame_error_mentions_genesis_file() {
 
 /// Reports a log time in the future until it has got an open frame, and keeps that frame.
 #[derive(Debug)]
-struct FastClock(Arc<dyn Replicator>, Mutex<Option<Frame>>);
+struct FastClock(Arc<dyn Backend>, Mutex<Option<Frame>>);
 
 #[async_trait]
 impl Script for FastClock {
-    fn inner(&self) -> Option<&dyn Replicator> {
+    fn inner(&self) -> Option<&dyn Backend> {
         Some(&*self.0)
     }
 

@@ -14,7 +14,7 @@ use quorate_conformance::until;
 use quorate_replicator::{
     Accepted, AdminError, ClusterId, Commit, Cursor, Decision, Durability, EventStream, Frame,
     FrameId, GroupId, GroupStatus, Handler, HandlerError, Health, MemberChange, NodeId, Position,
-    ProposeError, Replicator, Reply, Resource, Role, Scope, SessionId, ShardKey, Status,
+    ProposeError, Backend, Reply, Resource, Role, Scope, SessionId, ShardKey, Status,
     SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, Transport as _,
 };
 use quorate_shard::Shards;
@@ -147,7 +147,7 @@ async fn serve(actions: Vec<Vec<Action>>) -> ([Client; 2], Nodes) {
     let connect = async || {
         let client = Client::connect_as(client.identity().unwrap(), config.clone()).await.unwrap();
         // Wait until the client has moved to the leader.
-        while client.replicator().status().node != NodeId::new(1) {
+        while client.backend().status().node != NodeId::new(1) {
             tokio::task::yield_now().await;
         }
         client
@@ -207,12 +207,12 @@ async fn propose(first: Vec<Action>, second: Vec<Action>) -> Result<Decision, Pr
 async fn ask<T>(
     first: Vec<Action>,
     second: Vec<Action>,
-    asking: impl AsyncFnOnce(Arc<dyn Replicator>) -> T,
+    asking: impl AsyncFnOnce(Arc<dyn Backend>) -> T,
 ) -> T {
     let ([client, other], nodes) = serve(vec![first, second]).await;
     other.close().await;
     let (quic, scripted) = &nodes[0];
-    let asking = asking(client.replicator());
+    let asking = asking(client.backend());
     let losing = async {
         scripted.swallowed.notified().await;
         quic.close().await;
@@ -249,7 +249,7 @@ async fn client_leaves_a_follower_whose_forward_times_out() {
         // The client does not know this leader, so it stays with a follower.
         nodes[0].1.leader.store(3, Ordering::Relaxed);
         let client = Client::connect_as(client.identity().unwrap(), config).await.unwrap();
-        let replicator = client.replicator();
+        let replicator = client.backend();
         for (_, scripted) in &nodes {
             let is_connected = scripted.node == replicator.status().node;
             let action =
@@ -275,7 +275,7 @@ async fn a_refusal_after_a_lost_answer_leaves_it_unknown() {
 
 #[tokio::test]
 async fn change_refused_after_a_lost_answer_is_unfinished() {
-    let remove = async |nodes: Arc<dyn Replicator>| {
+    let remove = async |nodes: Arc<dyn Backend>| {
         nodes.change_members(MemberChange::Remove { node: NodeId::new(3) }, WITHIN).await
     };
     let outcome = ask(vec![], vec![], remove).await;
@@ -316,7 +316,7 @@ async fn full_disk_causes_failover_if_possible() {
     let outcome = propose(vec![full.clone()], vec![full.clone()]).await;
     assert_eq!(outcome, Err(ProposeError::StorageFull), "all disks are full");
     let ([client, other], _nodes) = serve(vec![vec![full]]).await;
-    let outcome = client.replicator().propose(frame(), WITHIN).await;
+    let outcome = client.backend().propose(frame(), WITHIN).await;
     assert_eq!(outcome, Err(ProposeError::StorageFull));
     for client in [client, other] {
         client.close().await;
@@ -336,7 +336,7 @@ impl Handler for Ignoring {
 #[tokio::test]
 async fn a_subscription_begins_where_its_frames_are() {
     let ([client, other], nodes) = serve(vec![vec![], vec![]]).await;
-    let replicator = client.replicator();
+    let replicator = client.backend();
     let subscribe = async |refusals: [&[SubscribeError]; 2]| {
         for ((_, node), refusals) in nodes.iter().zip(refusals) {
             *node.subscribe_errors.lock().unwrap() = refusals.iter().cloned().collect();
@@ -370,7 +370,7 @@ async fn a_node_that_stopped_for_many_calls_is_left_once() {
     let actions = [vec![closed; calls], vec![Action::Answer(Ok(accepted())); calls]].concat();
     let ([client, other], nodes) = serve(vec![actions]).await;
     other.close().await;
-    let replicator = client.replicator();
+    let replicator = client.backend();
     let proposing = (0..calls).map(|_| replicator.propose(frame(), WITHIN));
     for outcome in futures_util::future::join_all(proposing).await {
         assert_eq!(outcome, Ok(accepted()));
@@ -387,7 +387,7 @@ async fn client_stays_with_a_follower_while_the_disk_of_the_leader_is_stalled() 
     other.close().await;
     let (leader, follower) = (&nodes[0].1, &nodes[1].1);
     let connections = |node: &Scripted| node.connected.load(Ordering::Relaxed);
-    let used = || client.replicator().status().node;
+    let used = || client.backend().status().node;
     let before = (connections(leader), connections(follower));
 
     leader.is_stalled.store(true, Ordering::Relaxed);
@@ -408,7 +408,7 @@ async fn configured_group_count_is_enforced() {
     config.groups = Some(1);
     for _ in 0..4 {
         let client = Client::connect_as(client.identity().unwrap(), config.clone()).await.unwrap();
-        assert_eq!(client.replicator().status().node, NodeId::new(2));
+        assert_eq!(client.backend().status().node, NodeId::new(2));
         client.close().await;
     }
 }
@@ -420,7 +420,7 @@ async fn client_leaves_a_node_with_a_wrong_group_count() {
         let (clients, nodes) = serve(vec![vec![], vec![]]).await;
         nodes[0].1.groups.store(groups, Ordering::Relaxed);
         for client in clients {
-            let status = || client.replicator().status();
+            let status = || client.backend().status();
             while status().node == NodeId::new(1) {
                 assert_eq!(status().groups.len(), 1);
                 tokio::task::yield_now().await;
@@ -436,10 +436,10 @@ async fn client_leaves_a_node_with_a_wrong_group_count() {
 async fn small_calls_that_wait_do_not_keep_others_out() {
     let actions = vec![Action::Swallow, Action::Answer(Ok(accepted()))];
     let ([client, other], nodes) = serve(vec![actions]).await;
-    let waiting = client.replicator();
+    let waiting = client.backend();
     let proposing = async {
         nodes[0].1.swallowed.notified().await;
-        other.replicator().propose(frame(), WITHIN).await
+        other.backend().propose(frame(), WITHIN).await
     };
     let outcome = tokio::select! {
         outcome = proposing => outcome,

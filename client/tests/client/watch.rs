@@ -76,7 +76,7 @@ async fn changes_that_the_connected_node_lacks_come_from_another() {
     let compacted = only_first.watch(&shard(), options().from_revision(1)).await.unwrap_err();
     assert_eq!(compacted, WatchError::Compacted { wanted: 1, oldest: 2 });
 
-    let (one, replicator) = (NodeId::new(1), client.replicator());
+    let (one, replicator) = (NodeId::new(1), client.backend());
     replicator.transfer(replicator.group(&shard()), one, WITHIN).await.unwrap();
     let node = || replicator.status().node;
     until("the client is with n1, unless n2 leads again", WITHIN, node, |node| {

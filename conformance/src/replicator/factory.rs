@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use quorate_replicator::{Replicator, StateMachine};
+use quorate_replicator::{Backend, StateMachine};
 
 /// Creates a state machine. Called for each node and group, and again on every restart.
 pub type MachineMaker = Arc<dyn Fn() -> Box<dyn StateMachine> + Send + Sync>;
@@ -25,7 +25,7 @@ pub trait ReplicatorFactory: fmt::Debug + Send + Sync {
 #[async_trait]
 pub trait Cluster: fmt::Debug + Send + Sync {
     /// Returns the current nodes. A restart replaces the handle of the restarted node.
-    fn nodes(&self) -> Vec<Arc<dyn Replicator>>;
+    fn nodes(&self) -> Vec<Arc<dyn Backend>>;
 
     /// Closes or kills a node, and reopens it on the same data. Returns `false` if the cluster does
     /// not persist data, which skips the restart cases.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{
-    Commit, Consistency, Cursor, Decision, Frame, FrameId, Replicator, Scope, SessionId, ShardKey,
+    Commit, Consistency, Cursor, Decision, Frame, FrameId, Backend, Scope, SessionId, ShardKey,
     Subscription,
 };
 
@@ -43,18 +43,18 @@ impl Fixture {
         fixture
     }
 
-    pub(super) fn nodes(&self) -> Vec<Arc<dyn Replicator>> {
+    pub(super) fn nodes(&self) -> Vec<Arc<dyn Backend>> {
         self.cluster.nodes()
     }
 
     /// Returns the node at this index, modulo the cluster size.
-    pub(super) fn node(&self, node: usize) -> Arc<dyn Replicator> {
+    pub(super) fn node(&self, node: usize) -> Arc<dyn Backend> {
         let mut nodes = self.nodes();
         let node = node % nodes.len();
         nodes.swap_remove(node)
     }
 
-    pub(super) async fn ready(&self, node: &Arc<dyn Replicator>) {
+    pub(super) async fn ready(&self, node: &Arc<dyn Backend>) {
         let ready = node.read_barrier(&self.shard, Consistency::Linearizable, WAIT).await.is_ok();
         assert!(ready, "{}: a node that was opened becomes ready", self.case);
     }

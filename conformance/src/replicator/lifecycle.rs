@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_replicator::{
     Consistency, Cursor, Decision, EventStream, Frame, FrameId, Health, ProposeError, ReadError,
-    Rejection, Replicator, Scope, SubscribeError, SubscriptionEnd,
+    Rejection, Backend, Scope, SubscribeError, SubscriptionEnd,
 };
 
 use super::collector::Collector;
@@ -21,7 +21,7 @@ pub async fn status_reports_frames_and_history_hash<F: ReplicatorFactory>(factor
     let fixture = Fixture::open("status_reports_frames_and_history_hash", factory).await;
     let session = fixture.session().await;
     let group = fixture.node(0).group(&fixture.shard);
-    let status = |node: &Arc<dyn Replicator>| {
+    let status = |node: &Arc<dyn Backend>| {
         let status = node.status();
         let found = status.groups.iter().find(|status| status.group == group).cloned();
         let found = found.unwrap_or_else(|| panic!("{}: {group} is in status", fixture.case));

@@ -8,7 +8,7 @@ use quorate_replicator::limits::{
 };
 use quorate_replicator::{
     Commit, Consistency, Cursor, Decision, Frame, FrameId, LogTime, ProposeError, ReadError,
-    Rejection, ReplicatorExt as _, Reply, Resource, Scope, SessionId,
+    Rejection, BackendExt as _, Reply, Resource, Scope, SessionId,
 };
 
 use super::factory::ReplicatorFactory;

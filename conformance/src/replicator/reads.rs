@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_replicator::{
-    Consistency, Decision, Frame, FrameId, ReadError, Rejection, ReplicatorExt, SessionId,
+    Consistency, Decision, Frame, FrameId, ReadError, Rejection, BackendExt, SessionId,
 };
 
 use super::factory::ReplicatorFactory;

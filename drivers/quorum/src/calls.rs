@@ -71,7 +71,7 @@ impl Calls {
                 CallProblem::Unsigned | CallProblem::Session => format!(
                     "{id}{problem}; propose through a Session, which signs its frames (a client \
                      also needs genesis_file); if you assign frame ids yourself, use the session \
-                     of Replicator::signer"
+                     of Backend::signer"
                 ),
                 _ => format!("{id}{problem}"),
             }

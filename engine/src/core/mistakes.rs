@@ -91,7 +91,7 @@ impl<C: Responders> HostCore<C> {
         self.notify(Event::ConfirmationRequested(responder, deadline));
     }
 
-    /// See [`Replicator::compare_state`](quorate_replicator::Replicator::compare_state).
+    /// See [`Backend::compare_state`](quorate_replicator::Backend::compare_state).
     pub fn request_comparison(
         &mut self,
         deadline: Now,

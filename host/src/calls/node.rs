@@ -1,4 +1,4 @@
-//! A node: the [`Replicator`] in front of its inbox.
+//! A node: the [`Backend`] in front of its inbox.
 
 mod history_id;
 mod propose;
@@ -17,7 +17,7 @@ use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, Capabilities, Capability, Clock,
     CloseError, Consistency, Cursor, DecidedBatch, Decision, Durability, EventStream, Frame,
     FrameId, FrameRole, GroupId, GroupStatus, Handler, Health, HistoryId, MemberChange, Metrics,
-    NodeId, Pinned, Position, ProposeError, ReadError, Replicator, ReplicatorExt as _, Resource,
+    NodeId, Pinned, Position, ProposeError, ReadError, Backend, BackendExt as _, Resource,
     Route, Scope, ShardKey, Signer, Status, SubscribeError, Subscription, Transport,
     join_unordered, routed_barrier,
 };
@@ -178,7 +178,7 @@ impl HostNode {
 }
 
 #[async_trait]
-impl Replicator for HostNode {
+impl Backend for HostNode {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         if self.shared.is_space_short.load(Ordering::Relaxed) {
             let propose = |left| self.propose_frame(frame.clone(), left);

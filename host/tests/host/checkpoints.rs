@@ -9,7 +9,7 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Event, Frame,
-    GroupId, MonotonicClock, NodeId, Outcomes, Pair, Replicator, RestoreError, SessionId, ShardKey,
+    GroupId, MonotonicClock, NodeId, Outcomes, Pair, Backend, RestoreError, SessionId, ShardKey,
     StateMachine,
 };
 use quorate_storage::SimDisk;
@@ -92,7 +92,7 @@ fn gate() -> (Gate, oneshot::Receiver<String>, Sender<()>) {
     (Gate { reached: Some(reached), passed }, at_gate, pass)
 }
 
-async fn accept(node: &dyn Replicator, frame: Frame) {
+async fn accept(node: &dyn Backend, frame: Frame) {
     let decision = node.propose(frame, LONG).await.unwrap();
     assert!(matches!(decision, Decision::Accept(_)), "{decision:?}");
 }
@@ -202,7 +202,7 @@ async fn pin_that_outlives_its_node_does_not_touch_the_files() {
     };
     let node = open().await;
     accept(&*node, Frame::open_session(SESSION, shard())).await;
-    let checkpoint = |node: &dyn Replicator| node.status().groups[0].checkpoint;
+    let checkpoint = |node: &dyn Backend| node.status().groups[0].checkpoint;
     until("the first is stored", LONG / 10, || checkpoint(&*node), |index| *index == 1).await;
     let pinned = node.pinned(&shard()).await.unwrap();
     node.close().await.unwrap();

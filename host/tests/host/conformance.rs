@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use async_trait::async_trait;
 use quorate_conformance::replicator::{Cluster, replicator};
 use quorate_driver_local::LocalConfig;
-use quorate_replicator::{Durability, Replicator};
+use quorate_replicator::{Durability, Backend};
 
 use crate::cluster::Nodes;
 use crate::stallable::Stallable;
@@ -27,7 +27,7 @@ struct Alone(Nodes<Stallable>);
 
 #[async_trait]
 impl Cluster for Alone {
-    fn nodes(&self) -> Vec<Arc<dyn Replicator>> {
+    fn nodes(&self) -> Vec<Arc<dyn Backend>> {
         self.0.nodes()
     }
 

@@ -9,7 +9,7 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted, LogConfig};
 use quorate_replicator::{
     Accepted, Clock, CloseError, Cursor, Decision, Driver, Env, Event, Frame, Handler,
-    HandlerError, Health, MonotonicClock, NodeId, ProposeError, Replicator, Scope, SessionId,
+    HandlerError, Health, MonotonicClock, NodeId, ProposeError, Backend, Scope, SessionId,
     StateMachine, SubscriptionEnd,
 };
 use quorate_storage::{Fault, Keep, SimDisk};
@@ -31,7 +31,7 @@ fn config(disk: &SimDisk) -> HostConfig {
     config
 }
 
-async fn open(disk: &SimDisk) -> Arc<dyn Replicator> {
+async fn open(disk: &SimDisk) -> Arc<dyn Backend> {
     open_with(config(disk), Arc::new(MonotonicClock::new()), Box::<Counter>::default()).await
 }
 
@@ -39,7 +39,7 @@ async fn open_with(
     config: HostConfig,
     clock: Arc<dyn Clock>,
     machine: Box<dyn StateMachine>,
-) -> Arc<dyn Replicator> {
+) -> Arc<dyn Backend> {
     let env = Env::new(NodeId::new(1), "unused", clock, 1);
     let hosted = Hosted::new(Local, config);
     let node = hosted.open(LocalConfig::default(), env, machine).await.unwrap();

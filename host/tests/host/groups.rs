@@ -11,7 +11,7 @@ use quorate_engine::engine::{Engine, EngineDriver, Opening, Output};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Accepted, Capabilities, Cursor, Decision, Driver, Durability, Env, Frame, FrameId, GroupId,
-    Handler, HandlerError, MonotonicClock, NodeId, Position, ProposeError, Replicator, Resource,
+    Handler, HandlerError, MonotonicClock, NodeId, Position, ProposeError, Backend, Resource,
     Scope, SessionId, ShardKey, SubscribeError,
 };
 use tokio::sync::Notify;
@@ -25,7 +25,7 @@ const LONG: Duration = Duration::from_secs(600);
 const SESSION: SessionId = SessionId::new([1; 16]);
 
 /// Opens a node in memory with two groups and a limit of two subscriptions.
-async fn open<D: EngineDriver<Config = LocalConfig>>(driver: D) -> Arc<dyn Replicator>
+async fn open<D: EngineDriver<Config = LocalConfig>>(driver: D) -> Arc<dyn Backend>
 where
     Hosted<D>: Driver<Config = LocalConfig>,
 {

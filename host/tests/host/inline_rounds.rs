@@ -9,7 +9,7 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Frame, Health,
-    MonotonicClock, NodeId, Outcomes, Replicator, RestoreError, SessionId, StateMachine,
+    MonotonicClock, NodeId, Outcomes, Backend, RestoreError, SessionId, StateMachine,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -53,7 +53,7 @@ impl StateMachine for Traced {
 }
 
 /// Returns a node in memory with an open session.
-async fn open(inline_rounds: bool, may_block: bool) -> (Arc<dyn Replicator>, Threads) {
+async fn open(inline_rounds: bool, may_block: bool) -> (Arc<dyn Backend>, Threads) {
     let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
     env.durability = Durability::Memory;
     let mut config = HostConfig::default();
@@ -66,7 +66,7 @@ async fn open(inline_rounds: bool, may_block: bool) -> (Arc<dyn Replicator>, Thr
     (node, threads)
 }
 
-async fn accept(node: &dyn Replicator, serial: u64) {
+async fn accept(node: &dyn Backend, serial: u64) {
     let decision = node.propose(frame(SESSION, serial, serial, vec![1]), LONG).await;
     assert!(matches!(decision, Ok(Decision::Accept(_))), "{decision:?}");
 }

@@ -10,7 +10,7 @@ use quorate_driver_local::LocalConfig;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Consistency, Decision, Driver, Durability, Env, Frame, Health, MonotonicClock, NodeId,
-    ProposeError, ReadError, Replicator, SessionId,
+    ProposeError, ReadError, Backend, SessionId,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -25,7 +25,7 @@ const SHORT: Duration = Duration::from_millis(50);
 const SESSION: SessionId = SessionId::new([1; 16]);
 
 /// Returns a node in memory with an open session, and the switch that stalls it.
-async fn open(config: HostConfig) -> (Arc<dyn Replicator>, Stallable) {
+async fn open(config: HostConfig) -> (Arc<dyn Backend>, Stallable) {
     let driver = Stallable::default();
     let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
     env.durability = Durability::Memory;
@@ -36,7 +36,7 @@ async fn open(config: HostConfig) -> (Arc<dyn Replicator>, Stallable) {
     (node, driver)
 }
 
-fn in_flight(node: &dyn Replicator) -> u64 {
+fn in_flight(node: &dyn Backend) -> u64 {
     node.status().groups[0].in_flight
 }
 

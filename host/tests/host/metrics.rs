@@ -7,7 +7,7 @@ use quorate_conformance::until;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::Hosted;
 use quorate_replicator::{
-    Consistency, Driver, Durability, Env, Frame, Histogram, MonotonicClock, NodeId, Replicator,
+    Consistency, Driver, Durability, Env, Frame, Histogram, MonotonicClock, NodeId, Backend,
     SessionId,
 };
 use quorate_storage::{Keep, SimDisk};
@@ -21,7 +21,7 @@ const LONG: Duration = Duration::from_secs(600);
 
 const SESSION: SessionId = SessionId::new([1; 16]);
 
-async fn open_local(disk: &SimDisk) -> Arc<dyn Replicator> {
+async fn open_local(disk: &SimDisk) -> Arc<dyn Backend> {
     let mut config = host_config();
     config.disk = Some(Arc::new(disk.clone()));
     config.checkpoint.log_bytes = 1000;

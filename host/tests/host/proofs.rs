@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_certificate::{Decided, FaultModel, ValidatorHistory};
 use quorate_conformance::replicator::Cluster;
 use quorate_replicator::{
-    Consistency, Durability, Frame, GroupId, NodeId, ReadError, Replicator, SessionId,
+    Consistency, Durability, Frame, GroupId, NodeId, ReadError, Backend, SessionId,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -19,7 +19,7 @@ const FRAMES: u64 = 300;
 
 /// Verifies the proof of every height up to `last`. Returns the first read error.
 async fn prove(
-    node: &dyn Replicator,
+    node: &dyn Backend,
     validators: &ValidatorHistory,
     last: u64,
 ) -> Result<(), ReadError> {

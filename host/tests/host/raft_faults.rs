@@ -10,7 +10,7 @@ use quorate_engine::engine::Message;
 use quorate_engine::{CheckpointPolicy, Packet};
 use quorate_replicator::{
     Batch, Bytes, Channel, CheckpointPairs, CheckpointReader, Consistency, Decision, Durability,
-    Frame, GroupId, Health, NodeId, Outcomes, ProposeError, ReadError, Replicator, RestoreError,
+    Frame, GroupId, Health, NodeId, Outcomes, ProposeError, ReadError, Backend, RestoreError,
     SessionId, ShardKey, StateMachine, Transport,
 };
 use quorate_storage::{Fault, SimDisk};
@@ -190,7 +190,7 @@ async fn reads_are_answered_while_all_disks_are_full() {
         disk.set_capacity(room);
     }
     let nodes = cluster.nodes();
-    let is_full = |node: &Arc<dyn Replicator>| node.status().health == Health::StorageFull;
+    let is_full = |node: &Arc<dyn Backend>| node.status().health == Health::StorageFull;
     let mut serial = 0;
     let payload = vec![7; 512 << 10];
     while !nodes.iter().all(is_full) {
@@ -221,7 +221,7 @@ async fn reads_are_answered_over_high_latency_links() {
     cluster.close().await;
 }
 
-async fn other_count(other: &Arc<dyn Replicator>, serial: u64) -> Decision {
+async fn other_count(other: &Arc<dyn Backend>, serial: u64) -> Decision {
     other.propose(frame(SESSION, serial, serial, vec![1]), LONG).await.unwrap()
 }
 
@@ -301,7 +301,7 @@ async fn stopped_group_fails_over_without_affecting_other_groups() {
         let names = (0..).map(|name: u32| ShardKey::new("org", &name.to_string()).unwrap());
         names.into_iter().find(|it| GroupId::of(it, 2).number() == group).unwrap()
     });
-    let open = async |at: &Arc<dyn Replicator>, shard: &ShardKey, session: u8| {
+    let open = async |at: &Arc<dyn Backend>, shard: &ShardKey, session: u8| {
         let frame = Frame::open_session(SessionId::new([session; 16]), shard.clone());
         let opened = at.propose(frame, LONG).await;
         assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");

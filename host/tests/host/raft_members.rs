@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_conformance::until;
 use quorate_replicator::{
     AdminError, Consistency, Decision, Durability, Event, Frame, GroupId, Health, MemberChange,
-    MemberRole, NodeId, Replicator, SessionId,
+    MemberRole, NodeId, Backend, SessionId,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -41,7 +41,7 @@ fn add(number: u64) -> MemberChange {
     MemberChange::Add { node: node(number), address: String::new(), role: MemberRole::Voter }
 }
 
-async fn count(node: &Arc<dyn Replicator>, serial: u64) -> u64 {
+async fn count(node: &Arc<dyn Backend>, serial: u64) -> u64 {
     match node.propose(frame(SESSION, serial, serial, vec![1]), LONG).await {
         Ok(Decision::Accept(commit)) => {
             u64::from_le_bytes(commit.reply.bytes().unwrap().as_ref().try_into().unwrap())
@@ -252,7 +252,7 @@ async fn member_data_reaches_a_node_that_joins_by_snapshot() {
         assert!(error.to_string().contains(problem), "{error}");
     }
     let set_at = one.status().groups[0].committed;
-    let is_trimmed = |node: &Arc<dyn Replicator>| node.status().groups[0].log_first > set_at + 2;
+    let is_trimmed = |node: &Arc<dyn Backend>| node.status().groups[0].log_first > set_at + 2;
     for serial in (1..=1000).take_while(|_| !cluster.nodes().iter().all(is_trimmed)) {
         one.propose(frame(SESSION, serial, serial, vec![0; 20_000]), LONG).await.unwrap();
     }

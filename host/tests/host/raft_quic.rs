@@ -7,7 +7,7 @@ use quorate_conformance::replicator::Cluster;
 use quorate_conformance::until;
 use quorate_replicator::{
     Consistency, Decision, Durability, Frame, GroupId, MemberChange, MemberRole, NodeId,
-    Replicator, SessionId, Status,
+    Backend, SessionId, Status,
 };
 
 use crate::cluster::Maker;
@@ -65,7 +65,7 @@ async fn a_node_joins_by_its_address() {
 }
 
 /// Waits until `node` reports that it was removed.
-async fn until_removed(node: &Arc<dyn Replicator>) {
+async fn until_removed(node: &Arc<dyn Backend>) {
     let knows = |reason: &String| reason.contains("was removed from the group");
     let told = |it: &Status| it.groups[0].reason.as_ref().is_some_and(knows);
     until("the removal notice", Duration::from_secs(60), || node.status(), told).await;

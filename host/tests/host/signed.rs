@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_certificate::{FaultModel, Genesis};
 use quorate_replicator::limits::{RUN_FRAMES_MAX, SESSION_UNSETTLED_MAX};
 use quorate_replicator::{
-    Consistency, Decision, Durability, Frame, NodeId, ProposeError, Rejection, Replicator, Session,
+    Consistency, Decision, Durability, Frame, NodeId, ProposeError, Rejection, Backend, Session,
     SessionId, Signer,
 };
 
@@ -24,12 +24,12 @@ async fn cluster(durability: Durability) -> QuorumCluster {
     QuorumCluster::with_driver((driver, quorum_config()), NODES, durability, machine).open().await
 }
 
-fn signer(node: &dyn Replicator) -> Signer {
+fn signer(node: &dyn Backend) -> Signer {
     node.signer().unwrap().expect("frames have to be signed")
 }
 
 /// Opens a session at a node, for frames that are numbered by hand.
-async fn opened(node: &dyn Replicator) -> Signer {
+async fn opened(node: &dyn Backend) -> Signer {
     let signer = signer(node);
     let open = signer.open_session(&shard(), &node.status()).unwrap();
     node.propose(open, WITHIN).await.unwrap().accepted().unwrap();

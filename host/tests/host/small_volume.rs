@@ -11,7 +11,7 @@ use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Frame, Health, NodeId,
-    Outcomes, ProposeError, Remedy, Replicator, RestoreError, SessionId, StateMachine,
+    Outcomes, ProposeError, Remedy, Backend, RestoreError, SessionId, StateMachine,
 };
 use quorate_storage::{Disk as _, LOG_DIR, OpenMode};
 
@@ -62,7 +62,7 @@ where
 }
 
 /// Writes a frame and checks that no earlier one was lost; `false` if the disk is full.
-async fn try_write(node: &dyn Replicator, serial: u64) -> bool {
+async fn try_write(node: &dyn Backend, serial: u64) -> bool {
     let frame = frame(SESSION, serial, serial, vec![7; FRAME_BYTES as usize]);
     match node.propose(frame, LONG).await {
         Ok(Decision::Accept(commit)) => {
@@ -75,7 +75,7 @@ async fn try_write(node: &dyn Replicator, serial: u64) -> bool {
 }
 
 /// Writes a frame, and waits for room if the node has none.
-async fn write(node: &dyn Replicator, serial: u64) {
+async fn write(node: &dyn Backend, serial: u64) {
     while !try_write(node, serial).await {
         until("room", LONG, || node.status(), |it| it.health == Health::Ready).await;
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_conformance::until;
 use quorate_host::Retain;
 use quorate_replicator::{
-    Durability, GroupStatus, MemberChange, MemberRole, NodeId, Replicator, Session, ShardKey,
+    Durability, GroupStatus, MemberChange, MemberRole, NodeId, Backend, Session, ShardKey,
 };
 use quorate_shard::kv::{PutOptions, ReadOptions};
 use quorate_shard::{Kv, Shards};
@@ -64,7 +64,7 @@ fn shard() -> ShardKey {
     ShardKey::parse("acme/large").unwrap()
 }
 
-fn group(node: &Arc<dyn Replicator>) -> GroupStatus {
+fn group(node: &Arc<dyn Backend>) -> GroupStatus {
     node.status().groups.remove(0)
 }
 
@@ -102,11 +102,11 @@ async fn write(kv: Kv, from: u64, values: u64, done: Arc<AtomicBool>, count: Arc
 }
 
 /// Returns the progress of the transfer from 0 to 1, as the current sender reports it.
-fn fraction(founders: &[Arc<dyn Replicator>]) -> Option<f64> {
+fn fraction(founders: &[Arc<dyn Backend>]) -> Option<f64> {
     founders.iter().find_map(sent)
 }
 
-fn sent(node: &Arc<dyn Replicator>) -> Option<f64> {
+fn sent(node: &Arc<dyn Backend>) -> Option<f64> {
     let peers = group(node).peers;
     let note = &peers.iter().find(|peer| peer.node == JOINS)?.note;
     let words: Vec<_> = note.split(": ").last()?.split(' ').collect();

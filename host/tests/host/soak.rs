@@ -9,7 +9,7 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted, Retain};
 use quorate_replicator::{
     Accepted, Consistency, Cursor, Decision, Driver, Env, Frame, FrameId, Handler, HandlerError,
-    MonotonicClock, NodeId, Position, ProposeError, Replicator, Scope, SessionId, Subscription,
+    MonotonicClock, NodeId, Position, ProposeError, Backend, Scope, SessionId, Subscription,
 };
 use quorate_storage::{Keep, SimDisk};
 use tokio::sync::watch;
@@ -52,7 +52,7 @@ enum End {
     PowerCut,
 }
 
-type Serving = Option<Arc<dyn Replicator>>;
+type Serving = Option<Arc<dyn Backend>>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_subscriber_sees_each_frame_once_in_order_across_restarts() {
@@ -142,7 +142,7 @@ async fn open(
     directory: &Path,
     disk: Option<&SimDisk>,
     journals: &[Arc<Journal>],
-) -> (Arc<dyn Replicator>, Vec<Subscription>) {
+) -> (Arc<dyn Backend>, Vec<Subscription>) {
     let env = Env::new(NodeId::new(1), directory, Arc::new(MonotonicClock::new()), 1);
     let mut config = HostConfig::default();
     // Checkpoint often, but retain the whole log for subscribers.
@@ -160,7 +160,7 @@ async fn open(
     (node, subscriptions)
 }
 
-async fn subscribe(node: &dyn Replicator, journal: &Arc<Journal>) -> Subscription {
+async fn subscribe(node: &dyn Backend, journal: &Arc<Journal>) -> Subscription {
     let handler = Arc::<Journal>::clone(journal);
     // Wait for the replay, since a cursor must not be ahead of the node.
     node.read_barrier(&shard(), Consistency::Linearizable, TIMEOUT).await.unwrap();
@@ -169,7 +169,7 @@ async fn subscribe(node: &dyn Replicator, journal: &Arc<Journal>) -> Subscriptio
 
 /// Stops a node and waits until it has released its data directory.
 async fn finish(
-    node: Arc<dyn Replicator>,
+    node: Arc<dyn Backend>,
     end: End,
     serving: &watch::Sender<Serving>,
     disk: Option<&SimDisk>,

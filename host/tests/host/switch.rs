@@ -14,7 +14,7 @@ use fixture::{Home, Kind, LONG, Model, backup_in, node, shard};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestCaseError, TestRunner};
 use quorate_host::SwitchOptions;
-use quorate_replicator::{Consistency, Durability, GroupId, MemberChange, MemberRole, Replicator};
+use quorate_replicator::{Consistency, Durability, GroupId, MemberChange, MemberRole, Backend};
 use quorate_shard::Shards;
 
 use crate::raft_cluster::RaftCluster;
@@ -85,7 +85,7 @@ fn many_keys_go_from_one_node_to_three_and_back() {
     runtime().block_on(run_plan(plan));
 }
 
-async fn end(node: Arc<dyn Replicator>, end: End) {
+async fn end(node: Arc<dyn Backend>, end: End) {
     match end {
         End::Close => node.close().await.unwrap(),
         End::Drop => drop(node),

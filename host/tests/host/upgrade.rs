@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Driver, Env, Health, MonotonicClock, NodeId, ProposeError, Replicator, Session, SessionError,
+    Driver, Env, Health, MonotonicClock, NodeId, ProposeError, Backend, Session, SessionError,
     ShardKey,
 };
 use quorate_shard::kv::{PutOptions, ReadOptions};
@@ -48,7 +48,7 @@ impl Extension for Notes {
     }
 }
 
-async fn open(disk: &SimDisk, builder: ShardsBuilder) -> (Arc<dyn Replicator>, Kv, Shards) {
+async fn open(disk: &SimDisk, builder: ShardsBuilder) -> (Arc<dyn Backend>, Kv, Shards) {
     let mut config = HostConfig::default();
     config.disk = Some(Arc::new(disk.clone()));
     let env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    ClusterId, Driver, Durability, Env, MonotonicClock, NodeId, OpenError, Replicator,
+    ClusterId, Driver, Durability, Env, MonotonicClock, NodeId, OpenError, Backend,
     StateMachine, Transport,
 };
 use quorate_storage::Disk;
@@ -53,7 +53,7 @@ pub(crate) struct Nodes<D: EngineDriver> {
     pub(crate) durability: Durability,
     founders: Vec<NodeId>,
     machine: Maker,
-    nodes: Mutex<Vec<Option<Arc<dyn Replicator>>>>,
+    nodes: Mutex<Vec<Option<Arc<dyn Backend>>>>,
     /// Disks other than the real one.
     disks: Mutex<BTreeMap<NodeId, Arc<dyn Disk>>>,
     /// Weak, so that a transport ends with its node.
@@ -114,7 +114,7 @@ where
     }
 
     /// Starts a node from its stored data. A node that is not a founder waits to be added.
-    pub(crate) async fn start(&self, node: NodeId) -> Result<Arc<dyn Replicator>, OpenError> {
+    pub(crate) async fn start(&self, node: NodeId) -> Result<Arc<dyn Backend>, OpenError> {
         let clock = Arc::new(MonotonicClock::new());
         let mut env = Env::new(node, self.path(node), clock, node.number());
         env.members.clone_from(&self.founders);
@@ -143,7 +143,7 @@ where
         self.disks.lock().unwrap().insert(node, disk);
     }
 
-    pub(crate) fn node(&self, node: NodeId) -> Arc<dyn Replicator> {
+    pub(crate) fn node(&self, node: NodeId) -> Arc<dyn Backend> {
         let nodes = self.nodes.lock().unwrap();
         Arc::clone(nodes[node.number() as usize - 1].as_ref().expect("it runs"))
     }
@@ -177,7 +177,7 @@ where
     }
 
     /// The nodes that run, in the order of their ids.
-    pub(crate) fn nodes(&self) -> Vec<Arc<dyn Replicator>> {
+    pub(crate) fn nodes(&self) -> Vec<Arc<dyn Backend>> {
         self.nodes.lock().unwrap().iter().flatten().cloned().collect()
     }
 
@@ -201,7 +201,7 @@ where
 }
 
 /// Returns the leader of a group, if it is one of `nodes`, and they all agree on it.
-pub(crate) fn agreed_leader(nodes: &[Arc<dyn Replicator>], group: usize) -> Option<NodeId> {
+pub(crate) fn agreed_leader(nodes: &[Arc<dyn Backend>], group: usize) -> Option<NodeId> {
     let statuses = Vec::from_iter(nodes.iter().map(|node| node.status()));
     let leader = statuses.first()?.groups[group].leader?;
     let is_agreed = statuses.iter().all(|it| it.groups[group].leader == Some(leader));

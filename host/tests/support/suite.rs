@@ -12,7 +12,7 @@ use quorate_conformance::replicator::{
 };
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
-use quorate_replicator::{Driver, Durability, NodeId, Replicator};
+use quorate_replicator::{Driver, Durability, NodeId, Backend};
 
 use crate::cluster::{Maker, Nodes};
 
@@ -81,7 +81,7 @@ impl<D: EngineDriver + Clone + fmt::Debug> Cluster for Nodes<D>
 where
     Hosted<D>: Driver<Config = D::Config>,
 {
-    fn nodes(&self) -> Vec<Arc<dyn Replicator>> {
+    fn nodes(&self) -> Vec<Arc<dyn Backend>> {
         self.nodes()
     }
 

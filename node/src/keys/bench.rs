@@ -58,7 +58,7 @@ async fn measure(
     });
     let mut sessions = vec![target.kv().clone()];
     for _ in 1..arguments.clients.div_ceil(SESSION_CALLERS) {
-        let session = Session::new(target.kv_replicator()).map_err(Failure::service)?;
+        let session = Session::new(target.kv_backend()).map_err(Failure::service)?;
         sessions.push(Kv::with_reads(Arc::new(session), Arc::clone(target.kv().reads())));
     }
     JoinSet::from_iter(sessions.iter().map(|kv| Arc::clone(&run).open(kv.clone())))
@@ -78,7 +78,7 @@ async fn measure(
     let whole = run.measured();
     let elapsed = begun.elapsed();
     let failed = run.failed.load(Ordering::Relaxed);
-    let status = target.replicator().status();
+    let status = target.backend().status();
     print_as(
         output,
         || as_json(&whole, arguments, &status, elapsed, failed),
@@ -116,7 +116,7 @@ impl Run {
         for (number, shard) in (0..keys).zip(&self.shards).filter(|_| reads < 100) {
             let (key, options) =
                 (format!("{number:012}"), PutOptions::default().within(self.within));
-            if groups.insert(kv.session().replicator().group(shard))
+            if groups.insert(kv.session().backend().group(shard))
                 && kv.put(shard, key.as_bytes(), &value, options).await.is_err()
             {
                 return;

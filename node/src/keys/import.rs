@@ -43,7 +43,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Bytes, Durability, Frame, Replicator, Reply, ShardKey};
+use quorate::{Bytes, Durability, Frame, Backend, Reply, ShardKey};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -87,7 +87,7 @@ pub(crate) async fn run(
     // A local in-memory node loses its data when this process exits.
     let forgets = matches!(&target, Target::Node(node) if node.any().status().durability == Durability::Memory);
     let state_dir = (!forgets).then_some(&*state_dir);
-    let imported = import(&target.kv_replicator(), state_dir, arguments, within.time()).await;
+    let imported = import(&target.kv_backend(), state_dir, arguments, within.time()).await;
     let result = imported.and_then(|summary| {
         print_done(output, || summary.json(), || summary.to_string());
         match &summary.denial {
@@ -116,7 +116,7 @@ fn open_regular(file: &Path) -> Result<File, Failure> {
 
 /// Imports a file. Problems with single lines go into the summary; an error aborts the import.
 async fn import(
-    replicator: &Arc<dyn Replicator>,
+    backend: &Arc<dyn Backend>,
     state_dir: Option<&Path>,
     options: &ImportArgs,
     within: Duration,
@@ -133,8 +133,8 @@ async fn import(
     let source = Source::new(file, options)?;
     let identity = source.identity(&digest);
 
-    let status = replicator.status();
-    let (session, resumed) = Session::begin(replicator, state_dir, &identity, options, within)?;
+    let status = backend.status();
+    let (session, resumed) = Session::begin(backend, state_dir, &identity, options, within)?;
     let mut import = Import {
         file: &options.file,
         source,
@@ -543,9 +543,9 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let arguments = write_file(directory.path());
             let node = Scripted::new(seed * 7919);
-            let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
+            let backend: Arc<dyn Backend> = Arc::clone(&node) as _;
             let summary =
-                import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap();
+                import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
             assert_eq!(summary.bad_lines, LINES / 100, "seed {seed}");
             assert_eq!(summary.accepted, LINES - 2 * LINES / 100, "seed {seed}");
             check_applied(&node, seed);
@@ -558,15 +558,15 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let arguments = write_file(directory.path());
             let node = Scripted::new(seed * 104_729);
-            let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
+            let backend: Arc<dyn Backend> = Arc::clone(&node) as _;
             for stop_after in [0, 1, seed * 37, 256, 1024] {
                 node.stop_after(Some(stop_after));
-                let stopped = import(&replicator, Some(directory.path()), &arguments, WITHIN).await;
+                let stopped = import(&backend, Some(directory.path()), &arguments, WITHIN).await;
                 assert_eq!(stopped.unwrap_err().exit, Exit::Service, "seed {seed}");
             }
             node.stop_after(None);
             let summary =
-                import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap();
+                import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
             assert!(summary.already > 0, "seed {seed}: nothing was settled before");
             assert_eq!(summary.bad_lines, LINES / 100, "seed {seed}");
             check_applied(&node, seed);
@@ -587,14 +587,14 @@ mod tests {
                 .unwrap();
             let node = Scripted::new(seed * 7919);
             node.limit_rate();
-            let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
+            let backend: Arc<dyn Backend> = Arc::clone(&node) as _;
             let state = Some(directory.path());
             for stop_after in [seed * 40, 1, seed * 3, 100] {
                 node.stop_after(Some(stop_after));
-                import(&replicator, state, &arguments, WITHIN).await.unwrap_err();
+                import(&backend, state, &arguments, WITHIN).await.unwrap_err();
             }
             node.stop_after(None);
-            let summary = import(&replicator, state, &arguments, WITHIN).await.unwrap();
+            let summary = import(&backend, state, &arguments, WITHIN).await.unwrap();
             assert!(summary.is_clean(), "seed {seed}");
             assert_eq!(summary.already + summary.accepted, 1500, "seed {seed}");
 
@@ -622,16 +622,16 @@ mod tests {
             std::fs::write(&arguments.file, content).unwrap();
             (arguments.into, arguments.key) = (ShardKey::new("o", "n").ok(), Some("id".into()));
             let node = Scripted::new(13);
-            let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
+            let backend: Arc<dyn Backend> = Arc::clone(&node) as _;
             let state = Some(directory.path());
             node.stop_after(Some(500));
-            import(&replicator, state, &arguments, WITHIN).await.unwrap_err();
+            import(&backend, state, &arguments, WITHIN).await.unwrap_err();
             node.stop_after(None);
 
             arguments.value = Some("n".into());
-            assert_eq!(import(&replicator, state, &arguments, WITHIN).await.unwrap().accepted, 900);
+            assert_eq!(import(&backend, state, &arguments, WITHIN).await.unwrap().accepted, 900);
             arguments.value = None;
-            let summary = import(&replicator, state, &arguments, WITHIN).await.unwrap();
+            let summary = import(&backend, state, &arguments, WITHIN).await.unwrap();
             assert!(summary.already > 0 && summary.is_clean());
             assert_eq!(node.applied().len(), 2 * 900);
         }
@@ -646,8 +646,8 @@ mod tests {
         arguments.rate = Some(LINES / takes);
         let node = Scripted::new(11);
         node.forget_openings();
-        let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
-        import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap();
+        let backend: Arc<dyn Backend> = Arc::clone(&node) as _;
+        import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
         check_applied(&node, 11);
     }
 
@@ -656,13 +656,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let arguments = write_file(directory.path());
         let node = Scripted::new(3);
-        let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
+        let backend: Arc<dyn Backend> = Arc::clone(&node) as _;
         node.refuse(1);
         node.stop_after(Some(2000));
-        import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
+        import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
         node.stop_after(None);
         let summary =
-            import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap();
+            import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
         assert!(summary.already > 0 && summary.rejected == 0, "its refusal is settled");
         assert!(summary.refused_before && !summary.is_clean());
     }
@@ -672,18 +672,18 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut arguments = write_file(directory.path());
         let node = Scripted::new(5);
-        let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
+        let backend: Arc<dyn Backend> = Arc::clone(&node) as _;
         node.stop_after(Some(500));
-        import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
+        import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
         node.stop_after(None);
         node.end_sessions();
         let failure =
-            import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
+            import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
         assert!(failure.message.contains("--anew"), "{}", failure.message);
         assert_eq!(node.applied().len(), 500);
         arguments.anew = true;
         let summary =
-            import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap();
+            import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
         assert_eq!(summary.already, 0);
     }
 }

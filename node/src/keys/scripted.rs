@@ -1,4 +1,4 @@
-//! A test replicator that injects the faults that the contract allows: timeouts before or after the
+//! A test backend that injects the faults that the contract allows: timeouts before or after the
 //! decision, transient refusals, and reordering of concurrent calls.
 
 use std::collections::BTreeMap;
@@ -117,7 +117,7 @@ fn stopped() -> ProposeError {
     ProposeError::Faulted { cause: "scripted".into(), submitted: true }
 }
 
-/// The script of the fault-injecting replicator.
+/// The script of the fault-injecting backend.
 #[derive(Debug)]
 pub(crate) struct Scripted(Mutex<State>);
 

@@ -1,6 +1,6 @@
 //! `quorate compare`: compares the values or the databases of all members.
 
-use quorate::{AdminError, Replicator};
+use quorate::{AdminError, Backend};
 use serde_json::json;
 
 use crate::cli::Output;
@@ -12,18 +12,18 @@ use crate::terminal::output::print_as;
 
 pub(crate) async fn run(spec: TargetSpec, within: Within, output: Output) -> Result<Exit, Failure> {
     let target = spec.open_any_existing().await?;
-    let result = compare(&*target.replicator(), within, output).await;
+    let result = compare(&*target.backend(), within, output).await;
     target.close(result).await
 }
 
 async fn compare(
-    replicator: &dyn Replicator,
+    backend: &dyn Backend,
     within: Within,
     output: Output,
 ) -> Result<Exit, Failure> {
     let mut exit = Exit::Done;
-    for group in replicator.status().active_groups().map(|status| status.group) {
-        let (result, detail) = match replicator.compare_state(group, within.time()).await {
+    for group in backend.status().active_groups().map(|status| status.group) {
+        let (result, detail) = match backend.compare_state(group, within.time()).await {
             Ok(()) => ("equal", "equal on all members".into()),
             Err(AdminError::Refused { reason }) if denial(&reason).is_none() => {
                 ("different", reason)

@@ -22,7 +22,7 @@ pub(crate) fn newest(statuses: &Statuses) -> Option<&GroupStatus> {
 
 /// Returns a hint for a timeout: the health of the serving node, and where to find more.
 pub(crate) fn status_hint(kv: &Kv) -> String {
-    let Status { node, health, .. } = kv.session().replicator().status();
+    let Status { node, health, .. } = kv.session().backend().status();
     match health {
         Health::Ready => "`quorate status` shows the health of the nodes".into(),
         health => format!("{node} is {health}; `quorate status` shows the health of all nodes"),

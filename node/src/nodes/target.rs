@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate::tls::CertificateInfo;
-use quorate::{Client, ClientConfig, ClientError, Config, Kv, Replicator};
+use quorate::{Client, ClientConfig, ClientError, Config, Kv, Backend};
 use quorate_setup::Address;
 use quorate_setup::files::CLIENT_FILE;
 
@@ -169,17 +169,17 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    pub(crate) fn replicator(&self) -> Arc<dyn Replicator> {
+    pub(crate) fn backend(&self) -> Arc<dyn Backend> {
         match self {
-            Self::Node(node) => Arc::clone(node.any().replicator()),
-            Self::Client(client) => client.replicator(),
+            Self::Node(node) => Arc::clone(node.any().backend()),
+            Self::Client(client) => client.backend(),
         }
     }
 
-    /// Returns the replicator for frames of the key-value store. A cluster with another state
-    /// machine refuses them, but would accept them as its own through `replicator`.
-    pub(crate) fn kv_replicator(&self) -> Arc<dyn Replicator> {
-        Arc::clone(self.kv().session().replicator())
+    /// Returns the backend for frames of the key-value store. A cluster with another state
+    /// machine refuses them, but would accept them as its own through `backend`.
+    pub(crate) fn kv_backend(&self) -> Arc<dyn Backend> {
+        Arc::clone(self.kv().session().backend())
     }
 
     pub(crate) fn kv(&self) -> &Kv {

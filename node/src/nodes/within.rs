@@ -95,7 +95,7 @@ async fn missing_voters(client: &Client, within: Duration) -> Option<Vec<NodeId>
     if statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(is_serving)) {
         return None;
     }
-    let last = client.replicator().status();
+    let last = client.backend().status();
     let mut voters = newest(&statuses).or_else(|| last.groups.first())?.members.clone();
     if voters.is_empty() {
         // The cluster is not founded yet.

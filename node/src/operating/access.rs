@@ -65,7 +65,7 @@ async fn execute(
         }
         PolicyCommand::Check { principal, shard } => {
             let policies = access.policies(within).await.map_err(|error| failure(kv, error))?;
-            let group = kv.session().replicator().group(shard).number() as usize;
+            let group = kv.session().backend().group(shard).number() as usize;
             let policy = policies.get(group).unwrap_or_else(|| &policies[0]);
             return check(policy, principal, shard, output);
         }

@@ -88,7 +88,7 @@ pub(crate) async fn run(
 /// node that is still a member.
 async fn needs_approval(config: &ClientConfig, old: NodeId) -> Result<bool, Failure> {
     let Ok(client) = connect(config.clone()).await else { return Ok(false) };
-    let is_quorum = client.replicator().status().driver == QUORUM;
+    let is_quorum = client.backend().status().driver == QUORUM;
     let statuses = client.statuses(STATUS_TIMEOUT).await;
     client.close().await;
     let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
@@ -124,7 +124,7 @@ async fn approve(
         asked.spawn(async move {
             let answer = match connect(alone).await {
                 Ok(client) => {
-                    let answer = client.replicator().change_members(change, within).await;
+                    let answer = client.backend().change_members(change, within).await;
                     client.close().await;
                     answer.map_err(|error| (error.kind(), error.to_string()))
                 }
@@ -188,11 +188,11 @@ async fn act(
         MemberCommand::List => return list(client, within.or(STATUS_TIMEOUT), output).await,
         MemberCommand::Transfer { to, group } => {
             let transfer =
-                async |group| client.replicator().transfer(group, *to, within.time()).await;
+                async |group| client.backend().transfer(group, *to, within.time()).await;
             return make_leader(client, *to, *group, transfer, output).await;
         }
         MemberCommand::Campaign { node, group } => {
-            let campaign = async |group| client.replicator().campaign(group, within.time()).await;
+            let campaign = async |group| client.backend().campaign(group, within.time()).await;
             return make_leader(client, *node, *group, campaign, output).await;
         }
         MemberCommand::SetData { node, text } => (
@@ -226,9 +226,9 @@ async fn act(
         }
     };
     let description = change.to_string();
-    let replicator = client.replicator();
+    let backend = client.backend();
     tokio::select! {
-        changed = replicator.change_members(change, within.time()) => {
+        changed = backend.change_members(change, within.time()) => {
             changed.map_err(Failure::service)?;
         }
         never = report_catching_up(client), if progress::is_shown() => match never {},
@@ -261,7 +261,7 @@ fn check_id_is_free(
     known: &BTreeMap<NodeId, String>,
     new: &NodeAt,
 ) -> Result<(), Failure> {
-    let status = client.replicator().status();
+    let status = client.backend().status();
     let is_member =
         status.groups.first().is_some_and(|group| members(group).any(|(node, _)| node == new.node));
     match known.get(&new.node) {
@@ -283,7 +283,7 @@ async fn make_leader(
     request: impl AsyncFn(GroupId) -> Result<(), AdminError>,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let groups = client.replicator().status().groups;
+    let groups = client.backend().status().groups;
     let wanted: Vec<_> = groups
         .iter()
         .map(|status| status.group)

@@ -62,7 +62,7 @@ async fn execute(
 }
 
 fn check_group(target: &Target, group: GroupId) -> Result<(), Failure> {
-    let groups = target.replicator().status().groups.len();
+    let groups = target.backend().status().groups.len();
     if (group.number() as usize) < groups {
         return Ok(());
     }

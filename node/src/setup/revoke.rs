@@ -325,7 +325,7 @@ fn remove_signing_keys(policy: &mut Policy, revoked: &[(String, String)]) {
 async fn check_in_effect(client: &Client, keys: &[CertificateInfo]) -> Result<(), Failure> {
     let of_nodes = keys.iter().filter(|key| !matches!(key.subject, Some(Subject::Client { .. })));
     let ids = Vec::from_iter(of_nodes.map(|key| &key.key_id));
-    if ids.is_empty() || !client.replicator().status().members_may_lie() {
+    if ids.is_empty() || !client.backend().status().members_may_lie() {
         return Ok(());
     }
     let statuses = client.statuses(STATUS_TIMEOUT).await;
@@ -347,9 +347,9 @@ async fn remove(
     is_known: bool,
     within: Duration,
 ) -> Result<(), Failure> {
-    let replicator = client.replicator();
+    let backend = client.backend();
     if member_ids(client).contains(&node) {
-        let removed = replicator.change_members(MemberChange::Remove { node }, within).await;
+        let removed = backend.change_members(MemberChange::Remove { node }, within).await;
         return removed.map_err(Failure::service);
     }
     match is_known {
@@ -407,7 +407,7 @@ async fn wait_until_unused(
 }
 
 fn member_ids(client: &Client) -> Vec<NodeId> {
-    let status = client.replicator().status();
+    let status = client.backend().status();
     status.groups.iter().flat_map(members).map(|(node, _)| node).collect()
 }
 

@@ -116,7 +116,7 @@ async fn client_proposes_any_payload_under_every_driver() {
         let nodes = serve_all(&cluster, &Seen::default()).await;
         let client = connect(&cluster).await;
         let (sender, mut received) = mpsc::unbounded_channel();
-        let (replicator, handler) = (client.replicator(), Arc::new(Forward(sender)));
+        let (replicator, handler) = (client.backend(), Arc::new(Forward(sender)));
         let _subscription = replicator.subscribe(Scope::All, Cursor::now(), handler).await.unwrap();
 
         let options = PutOptions::default().within(PATIENCE);
@@ -264,7 +264,7 @@ async fn changed_program_restores_only_a_backup_from_after_the_checkpoint() {
     // No later batch records the hash of the only frame, unlike that of the first of two.
     for round in ["accepted-1", "accepted-2"] {
         count(&session, "").await;
-        repository.backup(&**node.replicator(), &options).await.unwrap();
+        repository.backup(&**node.backend(), &options).await.unwrap();
         let message = restore("changed", 10).await.unwrap_err().to_string();
         assert!(message.contains("changed program version"), "{message}");
         assert!(!message.contains("damaged"), "{message}");

@@ -47,7 +47,7 @@ enum Command {
 }
 
 async fn next(_: Command, call: &Invocation<()>) -> Result<(), Error> {
-    let (session, namespace) = (Session::new(call.replicator())?, ShardKey::new("acme", "n")?);
+    let (session, namespace) = (Session::new(call.backend())?, ShardKey::new("acme", "n")?);
     let commit = session.propose(&namespace, "next", call.within()).await?;
     let count = String::from_utf8_lossy(commit.reply.bytes().expect("the reply is small"));
     let (node, client) = (call.node().is_some(), call.client().is_some());

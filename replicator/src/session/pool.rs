@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::window::{SerialState, Window};
-use crate::{Frame, FrameId, GroupId, Replicator, SessionId, ShardKey, Signer};
+use crate::{Frame, FrameId, GroupId, Backend, SessionId, ShardKey, Signer};
 
 /// The pool size from which idle attempts are evicted to make room.
 ///
@@ -19,7 +19,7 @@ const MOVES_MAX: usize = 64 << 10;
 
 /// Assigns frame ids so that no session exceeds its limit of unsettled serials.
 pub(super) struct Pool {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     /// Never empty; the most recently used session comes first.
     sessions: Vec<PooledSession>,
     /// The last known groups of namespaces that have moved.
@@ -48,9 +48,9 @@ pub(super) struct Start {
 }
 
 impl Pool {
-    pub(super) fn new(replicator: Arc<dyn Replicator>) -> io::Result<Self> {
-        let sessions = vec![PooledSession::new(&*replicator)?];
-        Ok(Self { replicator, sessions, moves: HashMap::new(), stays_open: false })
+    pub(super) fn new(backend: Arc<dyn Backend>) -> io::Result<Self> {
+        let sessions = vec![PooledSession::new(&*backend)?];
+        Ok(Self { backend, sessions, moves: HashMap::new(), stays_open: false })
     }
 
     /// Records that the program knows an id, and may use it after the pool is gone.
@@ -104,7 +104,7 @@ impl Pool {
         {
             return Ok(at);
         }
-        sessions.push(PooledSession::new(&*self.replicator)?);
+        sessions.push(PooledSession::new(&*self.backend)?);
         Ok(sessions.len() - 1)
     }
 
@@ -155,7 +155,7 @@ impl Pool {
         };
         // An evicted serial gets the same answer from a session that is still open.
         if self.sessions[at].window(group).oldest().is_some_and(|oldest| oldest <= id.serial) {
-            self.sessions[at] = PooledSession::new(&*self.replicator)?;
+            self.sessions[at] = PooledSession::new(&*self.backend)?;
             self.sessions[..=at].rotate_right(1);
         }
         Ok(())
@@ -166,7 +166,7 @@ impl Pool {
         if self.sessions.iter().all(|session| session.opened.is_empty()) {
             return Ok(Vec::new());
         }
-        let new = vec![PooledSession::new(&*self.replicator)?];
+        let new = vec![PooledSession::new(&*self.backend)?];
         Ok(std::mem::replace(&mut self.sessions, new))
     }
 
@@ -180,14 +180,14 @@ impl Drop for Pool {
         if !self.stays_open {
             // A session whose frame cannot be signed ends after the idle timeout.
             let frames = self.sessions.iter().flat_map(PooledSession::close_frames).flatten();
-            frames.for_each(|close| self.replicator.end_session(close));
+            frames.for_each(|close| self.backend.end_session(close));
         }
     }
 }
 
 impl PooledSession {
-    fn new(replicator: &dyn Replicator) -> io::Result<Self> {
-        let signer = replicator.signer()?.map(Arc::new);
+    fn new(backend: &dyn Backend) -> io::Result<Self> {
+        let signer = backend.signer()?.map(Arc::new);
         let id = match &signer {
             Some(signer) => signer.session(),
             None => SessionId::random()?,

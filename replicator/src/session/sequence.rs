@@ -65,7 +65,7 @@ impl Session {
         mut report: impl FnMut(usize, &Result<Commit, SessionError>),
     ) -> Result<(), SessionError> {
         // Other tasks could fill the window of a shared id, or close it in the middle of a chunk.
-        let own = Self::new(Arc::clone(self.replicator()));
+        let own = Self::new(Arc::clone(self.backend()));
         let own = own.map_err(|error| SessionError::Propose(signing_error(error)))?;
         let mut payloads = payloads.into_iter().fuse().enumerate();
         loop {
@@ -98,11 +98,11 @@ impl Session {
             chunks = Chunks::new();
             for (index, attempt) in moved {
                 // Two groups name each other while a move is under way.
-                let now = self.replicator().now();
+                let now = self.backend().now();
                 if now < *deadline.get_or_insert_with(|| deadline_after(now, within)) {
                     chunks.entry(attempt.ticket.group()).or_default().open.push((index, attempt));
                 } else {
-                    let health = self.replicator().health();
+                    let health = self.backend().health();
                     outcomes.push((index, Err(SessionError::timed_out(attempt, health))));
                 }
             }
@@ -113,14 +113,14 @@ impl Session {
 
     /// Proposes the open frames of a chunk until none is left.
     async fn decide_chunk(&self, mut chunk: Chunk, within: Duration) -> Chunk {
-        let replicator = self.replicator();
-        let mut deadline = deadline_after(replicator.now(), within);
+        let backend = self.backend();
+        let mut deadline = deadline_after(backend.now(), within);
         // A client leaves a node that is cut off only after a timeout, so one try is not enough.
         let mut timeouts = Backoff::new(within / 4, within);
         let mut frames_max = CHUNK_FRAMES;
         while !chunk.open.is_empty() {
             let count = chunk.leading_run().min(frames_max);
-            let until = deadline.min(deadline_after(replicator.now(), timeouts.pause()));
+            let until = deadline.min(deadline_after(backend.now(), timeouts.pause()));
             let answer = match self.open_id_of(&mut chunk.open[0].1, until).await {
                 Ok(true) => self.submit_many(&mut chunk.open[..count], until).await,
                 Ok(false) => Ok(Vec::new()),
@@ -132,10 +132,10 @@ impl Session {
             match answer {
                 Ok(decisions) if decisions.iter().any(is_final) => {
                     chunk.record(decisions);
-                    deadline = deadline_after(replicator.now(), within);
+                    deadline = deadline_after(backend.now(), within);
                 }
-                Ok(_) if replicator.now() < deadline => {}
-                Ok(_) => chunk.fail(|it| SessionError::timed_out(it, replicator.health())),
+                Ok(_) if backend.now() < deadline => {}
+                Ok(_) => chunk.fail(|it| SessionError::timed_out(it, backend.health())),
                 // A node admits all frames or none. Halving finds what fits, or the wrong frame.
                 Err(
                     ProposeError::Overloaded { .. }
@@ -179,8 +179,8 @@ impl Session {
         }
         let answer = match sign(proposals[0].signer.as_deref(), &mut frames) {
             Ok(()) => {
-                let left = deadline.saturating_duration_since(self.replicator().now());
-                self.replicator().propose_many(frames, left).await
+                let left = deadline.saturating_duration_since(self.backend().now());
+                self.backend().propose_many(frames, left).await
             }
             Err(error) => Err(error),
         };

@@ -50,7 +50,7 @@ impl Locks {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(io::Error::other)?;
         // A separate session isolates renewals from the application's unsettled serials.
-        let session = Session::new(Arc::clone(kv.session().replicator()))?;
+        let session = Session::new(Arc::clone(kv.session().backend()))?;
         let kv = Kv::with_reads(Arc::new(session), Arc::clone(kv.reads()));
         Ok(Self {
             kv,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Backoff, Consistency, Error, ErrorKind, GroupStatus, NodeId, ReplicatorExt as _, ShardKey,
+    Backoff, Consistency, Error, ErrorKind, GroupStatus, NodeId, BackendExt as _, ShardKey,
     join_unordered,
 };
 use quorate_shard::Kv;
@@ -63,15 +63,15 @@ impl Drop for Activator {
 }
 
 async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<String>)) {
-    let replicator = types.kv.session().replicator();
-    let mut pending = replicator.shard_of_each_group();
+    let backend = types.kv.session().backend();
+    let mut pending = backend.shard_of_each_group();
     let (began, mut backoff, mut reported) = (Instant::now(), BACKOFF, None);
     let mut held_back = BTreeSet::new();
     while !pending.is_empty() {
-        let (status, mut problem, mut has_announced) = (replicator.status(), None, false);
+        let (status, mut problem, mut has_announced) = (backend.status(), None, false);
         for shards in std::mem::take(&mut pending).chunks(GROUPS_AT_ONCE) {
             let settled = shards.iter().map(async |shard| {
-                let group = status.groups.get(replicator.group(shard).number() as usize);
+                let group = status.groups.get(backend.group(shard).number() as usize);
                 let progress = match group.filter(|group| group.has_joined()) {
                     Some(group) if held_back.contains(shard) && is_old_copy(group) => {
                         Ok(Progress::HeldBack)
@@ -141,7 +141,7 @@ async fn settle(
     for consistency in levels.into_iter().skip((members.len() == 1).into()) {
         let options = types.read_options().consistency(consistency);
         let own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
-        let replayed = types.kv.session().replicator().group_status(group.group);
+        let replayed = types.kv.session().backend().group_status(group.group);
         if replayed.as_ref().is_some_and(is_old_copy) && own.iter().all(is_usable) {
             return Ok(Progress::HeldBack);
         }

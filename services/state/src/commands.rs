@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use quorate_replicator::{
-    Accepted, Bytes, Cursor, Error, ErrorKind, Handler, HandlerError, Position, Replicator, Scope,
+    Accepted, Bytes, Cursor, Error, ErrorKind, Handler, HandlerError, Position, Backend, Scope,
     ShardKey, SubscribeError, Subscription, SubscriptionEnd,
 };
 use quorate_shard::Kv;
@@ -64,14 +64,14 @@ pub struct Commands<C> {
 
 impl<C: DeserializeOwned> Commands<C> {
     pub(crate) async fn start(
-        replicator: &dyn Replicator,
+        backend: &dyn Backend,
         scope: Scope,
         from: Cursor,
         select: Select,
     ) -> Result<Self, Error> {
         let ((sender, batches), (started, has_started)) = (mpsc::channel(1), watch::channel(false));
         let forwarder = Arc::new(Forwarder { sender, select, has_started });
-        let subscription = replicator.subscribe(scope, from, forwarder).await?;
+        let subscription = backend.subscribe(scope, from, forwarder).await?;
         let (cursor, batch) = (subscription.cursor(), VecDeque::new());
         started.send_replace(true);
         let decode = wire::decode_request;

@@ -15,11 +15,11 @@ pub(crate) struct Place {
 impl Place {
     /// Finds the group of a value for a stream after `from`, unless the cluster has only one.
     pub(crate) async fn find(value: &Untyped, from: &Cursor) -> Result<Option<Self>, Error> {
-        let replicator = value.kv.session().replicator();
-        if replicator.status().groups.len() <= 1 {
+        let backend = value.kv.session().backend();
+        if backend.status().groups.len() <= 1 {
             return Ok(None);
         }
-        let (group, home) = (group_of(value).await?, replicator.group(&value.namespace));
+        let (group, home) = (group_of(value).await?, backend.group(&value.namespace));
         let is_elsewhere = from.position(group).is_none() && from.positions().next().is_some();
         if is_elsewhere && group != home {
             return Err(moved(value, group));
@@ -39,8 +39,8 @@ impl Place {
 }
 
 async fn group_of(Untyped { kv, namespace, options, .. }: &Untyped) -> Result<GroupId, Error> {
-    let replicator = kv.session().replicator();
-    let barrier = |it: ReadOptions| replicator.read_barrier(namespace, it.consistency, it.within);
+    let backend = kv.session().backend();
+    let barrier = |it: ReadOptions| backend.read_barrier(namespace, it.consistency, it.within);
     Ok(retry_read(*options, barrier).await?.group)
 }
 

@@ -252,9 +252,9 @@ impl<T: Replicated> State<T> {
     }
 
     async fn stream(&self, scope: Scope, from: Cursor) -> Result<Commands<T::Command>, Error> {
-        let replicator = &**self.untyped.kv.session().replicator();
+        let backend = &**self.untyped.kv.session().backend();
         let select: Select = |it| wire::command_in(operation_of(it), T::NAME);
-        let commands = Commands::start(replicator, scope, from, select).await?;
+        let commands = Commands::start(backend, scope, from, select).await?;
         Ok(commands.of_type::<T>(self.untyped.kv.clone()))
     }
 

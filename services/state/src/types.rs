@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{Error, ErrorKind, ReplicatorExt as _, ShardKey};
+use quorate_replicator::{Error, ErrorKind, BackendExt as _, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::{TypeStatus, wire};
@@ -38,7 +38,7 @@ impl Types {
     /// Cancel safe: it has no effect.
     pub async fn list(&self) -> Result<Vec<TypeStatus>, Error> {
         let mut all = Vec::new();
-        for shard in self.kv.session().replicator().shard_of_each_active_group() {
+        for shard in self.kv.session().backend().shard_of_each_active_group() {
             all.extend(self.kv.types(&shard, self.read_options()).await?);
         }
         all.sort_by_key(|status| status.group);
@@ -61,7 +61,7 @@ impl Types {
     ///
     /// Some groups may have switched.
     pub async fn activate(&self, name: &str) -> Result<(), Error> {
-        for shard in self.kv.session().replicator().shard_of_each_active_group() {
+        for shard in self.kv.session().backend().shard_of_each_active_group() {
             let types = self.kv.types(&shard, self.read_options()).await?;
             let status = named(&types, name)?;
             if !status.is_defined() {
@@ -85,7 +85,7 @@ impl Types {
     /// If the future is dropped, some groups may already have released their effects.
     pub async fn release_effects(&self) -> Result<bool, Error> {
         let mut were_held = false;
-        for shard in self.kv.session().replicator().shard_of_each_active_group() {
+        for shard in self.kv.session().backend().shard_of_each_active_group() {
             were_held |=
                 self.kv.call::<bool>(&shard, wire::RELEASE_EFFECTS, &(), self.within).await?.answer;
         }

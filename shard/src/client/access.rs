@@ -7,7 +7,7 @@ pub(crate) mod subscriber;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{GroupId, ReplicatorExt as _, ShardKey};
+use quorate_replicator::{GroupId, BackendExt as _, ShardKey};
 
 use super::access::error::AccessError;
 use crate::Kv;
@@ -158,7 +158,7 @@ impl Access {
             let current = newest(&copies);
             if let Some(other) = copies.iter().find(|copy| copy.policy != *current) {
                 // A client that signs does not trust the node, which may have made up `current`.
-                let signer = self.kv.session().replicator().signer();
+                let signer = self.kv.session().backend().signer();
                 if signer.map_err(AccessError::Signing)?.is_some() {
                     return Err(AccessError::Differs { group: other.group });
                 }
@@ -279,14 +279,14 @@ impl Access {
 
     /// Reads the copies of all groups, and returns them in the order of the groups.
     async fn read_all(&self, within: Duration) -> Result<Vec<GroupCopy>, AccessError> {
-        let replicator = self.kv.session().replicator();
-        let mut shards = replicator.shard_of_each_group();
-        shards.sort_by_cached_key(|shard| replicator.group(shard));
+        let backend = self.kv.session().backend();
+        let mut shards = backend.shard_of_each_group();
+        shards.sort_by_cached_key(|shard| backend.group(shard));
         let mut copies = Vec::new();
         // Group 0 comes last, so that no other copy is newer than the one read from it.
         for shard in shards.into_iter().rev() {
             let policy = self.read(&shard, within).await?;
-            copies.push(GroupCopy { group: replicator.group(&shard), shard, policy });
+            copies.push(GroupCopy { group: backend.group(&shard), shard, policy });
         }
         copies.reverse();
         Ok(copies)

@@ -47,9 +47,9 @@ pub struct Kv {
 impl Kv {
     /// Creates a client that writes through `session` and reads from `shards`.
     ///
-    /// `shards` must belong to the machine that the session's replicator was opened with.
+    /// `shards` must belong to the machine that the session's backend was opened with.
     pub fn new(session: Arc<Session>, shards: &Shards) -> Self {
-        let reads = Applied::new(Arc::clone(session.replicator()), shards);
+        let reads = Applied::new(Arc::clone(session.backend()), shards);
         Self::with_reads(session, Arc::new(reads))
     }
 

@@ -114,9 +114,9 @@ impl Moves {
     /// A group did not answer in time.
     pub async fn locations(&self, within: Duration) -> Result<Vec<Location>, MoveError> {
         let roles = self.roles(within).await?;
-        let replicator = self.kv.session().replicator();
+        let backend = self.kv.session().backend();
         let locate = |shard: ShardKey| {
-            let (home, roles) = (replicator.group(&shard), roles.get(&shard));
+            let (home, roles) = (backend.group(&shard), roles.get(&shard));
             Location::from_roles(shard, home, roles.map_or(&[], Vec::as_slice))
         };
         Ok(self.names(within).await?.into_iter().map(locate).collect())
@@ -135,7 +135,7 @@ impl Moves {
         to: GroupId,
         within: Duration,
     ) -> Result<Vec<ShardKey>, MoveError> {
-        let groups = self.kv.session().replicator().status().groups.len();
+        let groups = self.kv.session().backend().status().groups.len();
         let locations = self.locations(within).await?;
         let immovable = self.with_values(&locations, within).await?;
         Ok(rebalance::plan(locations, &immovable, to, groups))
@@ -167,7 +167,7 @@ impl Moves {
         within: Duration,
     ) -> Result<BTreeMap<ShardKey, Vec<(GroupId, Role)>>, MoveError> {
         let any = ShardKey::new(SYSTEM_ORG, "moves").expect("both names are valid");
-        let (mover, status) = (self.mover(&any, within), self.kv.session().replicator().status());
+        let (mover, status) = (self.mover(&any, within), self.kv.session().backend().status());
         let groups: Vec<_> = status.active_groups().map(|group| group.group).collect();
         let mut roles: BTreeMap<_, Vec<_>> = BTreeMap::new();
         // With one group nothing has moved.
@@ -215,10 +215,10 @@ impl Moves {
     }
 
     fn check_trust(&self) -> Result<(), MoveError> {
-        let replicator = self.kv.session().replicator();
+        let backend = self.kv.session().backend();
         // A Byzantine node can misreport its driver, but not what the client's genesis requires.
         let is_byzantine =
-            || replicator.status().members_may_lie() || !matches!(replicator.signer(), Ok(None));
+            || backend.status().members_may_lie() || !matches!(backend.signer(), Ok(None));
         if !self.trusts_node && is_byzantine() { Err(MoveError::Untrusted) } else { Ok(()) }
     }
 

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_replicator::{LogTime, Replicator};
+use quorate_replicator::{LogTime, Backend};
 
 use crate::envelope;
 
@@ -39,14 +39,14 @@ pub(crate) fn is_query(query: &[u8]) -> bool {
     query.starts_with(&envelope::header(KIND))
 }
 
-pub(crate) fn answer(log_time: LogTime, replicator: &dyn Replicator) -> Bytes {
+pub(crate) fn answer(log_time: LogTime, backend: &dyn Backend) -> Bytes {
     let mut answer = Vec::new();
     envelope::begin_answer(&mut answer);
-    envelope::write_body(&mut answer, &(log_time, protocol(replicator)));
+    envelope::write_body(&mut answer, &(log_time, protocol(backend)));
     answer.into()
 }
 
 /// As in `Outcomes::protocol`, the version is `u8::MAX` if no host reports one.
-pub(crate) fn protocol(replicator: &dyn Replicator) -> u8 {
-    replicator.newest_protocol().unwrap_or(u8::MAX)
+pub(crate) fn protocol(backend: &dyn Backend) -> u8 {
+    backend.newest_protocol().unwrap_or(u8::MAX)
 }

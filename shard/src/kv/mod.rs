@@ -1,7 +1,7 @@
 //! An ordered key-value store per namespace, implemented as a shard extension.
 //!
 //! ```text
-//!  Kv ----- Op ----> Session, Replicator ----> ShardMachine: KvExtension
+//!  Kv ----- Op ----> Session, Backend ----> ShardMachine: KvExtension
 //!   ^                                               |
 //!   +------ Reply <---------------------------------+
 //!   +------ Entry, Page <---- Reads: Applied <---- Local <---- Shards

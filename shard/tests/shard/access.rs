@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use quorate_conformance::fake::FakeReplicator;
 use quorate_replicator::{
-    Bytes, Frame, FrameId, Replicator, Session, SessionId, StateMachine as _,
+    Bytes, Frame, FrameId, Backend, Session, SessionId, StateMachine as _,
 };
 use quorate_shard::access::{
     Access, AccessError, Attributed, Caller, DenialKind, EVERYONE, Limit, Pattern, Policy,
@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     fn access(&self, principal: &str) -> Access {
-        let replicator = Arc::clone(&self.direct) as Arc<dyn Replicator>;
+        let replicator = Arc::clone(&self.direct) as Arc<dyn Backend>;
         let caller = Caller::new(replicator, &self.shards, principal);
         Access::new(Kv::new(Arc::new(Session::new(Arc::new(caller)).unwrap()), &self.shards))
     }

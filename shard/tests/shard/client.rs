@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_conformance::fake::FakeReplicator;
-use quorate_replicator::{Consistency, ReadError, Replicator, Session, SessionError};
+use quorate_replicator::{Consistency, ReadError, Backend, Session, SessionError};
 use quorate_shard::kv::{
     Changes, Condition, DeleteOptions, KvError, KvReadError, Op, OrgReadOptions, PutOptions,
     ReadOptions, Reply, Scan, Transaction, TransactionOp,
@@ -18,7 +18,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 
 fn kv() -> (Kv, Arc<FakeReplicator<Direct>>) {
     let (direct, shards) = Direct::new(Shards::builder().limit(|l| l.state_bytes_max = 100_000));
-    let session = Session::new(Arc::clone(&direct) as Arc<dyn Replicator>).unwrap();
+    let session = Session::new(Arc::clone(&direct) as Arc<dyn Backend>).unwrap();
     (Kv::new(Arc::new(session), &shards), direct)
 }
 

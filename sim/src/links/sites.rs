@@ -10,7 +10,7 @@ use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, ClusterId, Decision, Driver as _, Durability, Env,
-    Frame, FrameId, GroupId, NodeId, Outcomes, Replicator, RestoreError, SessionId, ShardKey,
+    Frame, FrameId, GroupId, NodeId, Outcomes, Backend, RestoreError, SessionId, ShardKey,
     StateMachine,
 };
 use quorate_transport_memory::MemoryHub;
@@ -27,7 +27,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
 #[derive(Clone)]
 pub(super) struct Site {
-    pub(super) node: Arc<dyn Replicator>,
+    pub(super) node: Arc<dyn Backend>,
     pub(super) uplink: Arc<Uplink>,
 }
 
@@ -84,7 +84,7 @@ impl StateMachine for Sink {
 /// A session. A clone proposes the same frames.
 #[derive(Clone)]
 pub(super) struct Writer {
-    pub(super) node: Arc<dyn Replicator>,
+    pub(super) node: Arc<dyn Backend>,
     /// The time after which the writer proposes its frames again.
     pub(super) timeout: Duration,
     session: SessionId,

@@ -114,8 +114,8 @@ impl Cluster {
                 }
             }
             (14..30, Some(node)) => {
-                let replicator = Arc::clone(&node.replicator);
-                tokio::spawn(async move { replicator.transfer(group, other, 200 * MS).await });
+                let backend = Arc::clone(&node.backend);
+                tokio::spawn(async move { backend.transfer(group, other, 200 * MS).await });
             }
             (30..80, Some(node)) => node.machines.shards.cool(0).expect("the file is in memory"),
             (200..206, _) => {
@@ -179,7 +179,7 @@ impl Cluster {
 
     /// Returns whether every group has been founded, and has a leader.
     pub(super) fn is_ready(&self) -> bool {
-        self.running.values().map(|node| node.replicator.status()).all(|status| {
+        self.running.values().map(|node| node.backend.status()).all(|status| {
             status.health == Health::Ready && status.groups.iter().all(GroupStatus::has_joined)
         })
     }
@@ -187,7 +187,7 @@ impl Cluster {
     /// Returns whether every node has applied each group up to its index.
     pub(super) fn has_applied(&self, indexes: &[u64]) -> bool {
         self.running.values().all(|node| {
-            let groups = node.replicator.status().groups;
+            let groups = node.backend.status().groups;
             groups.iter().zip(indexes).all(|(group, index)| group.applied >= *index)
         })
     }
@@ -196,7 +196,7 @@ impl Cluster {
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.running.iter().try_for_each(|(id, node)| {
-            let status = node.replicator.status();
+            let status = node.backend.status();
             let applied: Vec<_> = status.groups.iter().map(|group| group.applied).collect();
             write!(f, "\n{id} has applied {applied:?}, and is {}", status.health)
         })

@@ -1,4 +1,4 @@
-//! The replicator that tasks use. Like a remote client, it reaches the nodes over a faulty network.
+//! The backend that tasks use. Like a remote client, it reaches the nodes over a faulty network.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_replicator::{
-    Consistency, Decision, Frame, Moved, Position, ProposeError, ReadError, Replicator, SessionId,
+    Consistency, Decision, Frame, Moved, Position, ProposeError, ReadError, Backend, SessionId,
     ShardKey,
 };
 use tokio::time::sleep;
@@ -30,11 +30,11 @@ pub(super) const FRAME_LIFETIME: Duration =
 #[derive(Debug)]
 pub(super) struct Link {
     world: Shared,
-    node: Arc<dyn Replicator>,
+    node: Arc<dyn Backend>,
 }
 
 impl Link {
-    pub(super) fn open(world: &Shared, node: Arc<dyn Replicator>) -> Arc<dyn Replicator> {
+    pub(super) fn open(world: &Shared, node: Arc<dyn Backend>) -> Arc<dyn Backend> {
         FakeReplicator::new(Self { world: Arc::clone(world), node })
     }
 }
@@ -52,7 +52,7 @@ async fn deliver(world: &Shared, frame: Frame) -> Result<Decision, ProposeError>
     };
     sleep(Duration::from_millis(burst_ms - elapsed % burst_ms)).await;
     let Some(node) = lock(world).any_node() else { return Ok(Decision::Timeout) };
-    match node.replicator.propose(frame, timeout(world)).await {
+    match node.backend.propose(frame, timeout(world)).await {
         Err(ProposeError::Closed { .. } | ProposeError::Faulted { .. }) => Ok(Decision::Timeout),
         answer => answer,
     }
@@ -60,7 +60,7 @@ async fn deliver(world: &Shared, frame: Frame) -> Result<Decision, ProposeError>
 
 #[async_trait]
 impl Script for Link {
-    fn inner(&self) -> Option<&dyn Replicator> {
+    fn inner(&self) -> Option<&dyn Backend> {
         Some(&*self.node)
     }
 

@@ -9,7 +9,7 @@ use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted, LogConfig, Retain};
 use quorate_replicator::{
-    ClusterId, Driver, Durability, Env, Event, EventStream, GroupId, NodeId, Replicator, Transport,
+    ClusterId, Driver, Durability, Env, Event, EventStream, GroupId, NodeId, Backend, Transport,
 };
 use quorate_storage::{Disk, Keep, SimDisk};
 use quorate_transport_memory::{MemoryHub, MemoryTransport};
@@ -59,7 +59,7 @@ impl Settings {
 pub(super) struct Node {
     id: NodeId,
     world: Shared,
-    pub(super) replicator: Arc<dyn Replicator>,
+    pub(super) backend: Arc<dyn Backend>,
     pub(super) machines: Arc<Machines>,
     pub(super) disk: SimDisk,
     transport: Arc<MemoryTransport>,
@@ -98,13 +98,13 @@ impl Node {
             Some(it) => Hosted::new(it, host).open(QuorumConfig::default(), env, machine).await,
             None => Hosted::new(RaftDriver, host).open(settings.raft.clone(), env, machine).await,
         };
-        let replicator =
+        let backend =
             opened.or_else(|error| violation(format!("{id} cannot start: {error}")))?;
         let endpoint =
-            Endpoint { replicator: Arc::clone(&replicator), shards: machines.shards.clone() };
+            Endpoint { backend: Arc::clone(&backend), shards: machines.shards.clone() };
         lock(world).running.insert(id, endpoint);
-        let events = replicator.events();
-        Ok(Self { id, world: Arc::clone(world), replicator, machines, disk, transport, events })
+        let events = backend.events();
+        Ok(Self { id, world: Arc::clone(world), backend, machines, disk, transport, events })
     }
 
     /// Returns whether a planned power cut has not happened yet.
@@ -136,7 +136,7 @@ impl Node {
     /// Ends the process, and returns its disk. With `keep`, it crashes, and that part of its
     /// unflushed data survives.
     pub(super) async fn stop(self, keep: Option<Keep>) -> Checked<SimDisk> {
-        let Self { id, world, replicator, disk, transport, .. } = &self;
+        let Self { id, world, backend, disk, transport, .. } = &self;
         let is_orderly = keep.is_none();
         lock(world).running.remove(id);
         let kept = keep.map(|keep| disk.fork(keep));
@@ -145,7 +145,7 @@ impl Node {
             disk.cut_at(disk.ops());
             transport.close().await;
         }
-        match replicator.close().await {
+        match backend.close().await {
             Err(error) if self.has_power() && is_orderly => violation(format!("{id}: {error}")),
             // A planned power cut must not reach the next process.
             _ => Ok(kept.unwrap_or_else(|| disk.fork(Keep::Random))),

@@ -53,7 +53,7 @@ fn try_connect(world: &Shared) -> Option<Kv> {
 }
 
 fn client_of(world: &Shared, node: Endpoint) -> Kv {
-    let link = Link::open(world, node.replicator);
+    let link = Link::open(world, node.backend);
     let session = Session::new(link).expect("the system has a random source");
     Kv::new(Arc::new(session), &node.shards)
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_replicator::{GroupId, NodeId, Replicator, SessionId};
+use quorate_replicator::{GroupId, NodeId, Backend, SessionId};
 use quorate_shard::Shards;
 use tokio::time::{Instant, sleep};
 
@@ -37,7 +37,7 @@ pub(super) async fn pause(world: &Shared, ms: Range<u64>) {
 /// What a client uses of a running node. Its calls fail once the node has stopped.
 #[derive(Clone, Debug)]
 pub(super) struct Endpoint {
-    pub(super) replicator: Arc<dyn Replicator>,
+    pub(super) backend: Arc<dyn Backend>,
     pub(super) shards: Shards,
 }
 

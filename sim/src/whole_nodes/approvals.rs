@@ -34,7 +34,7 @@ pub(crate) async fn add_validator(cluster: &mut Cluster<'_>, new: NodeId) -> Che
         if calls.is_empty() {
             for id in &approvers {
                 let (node, change) =
-                    (Arc::clone(&cluster.running[id].replicator), approval.clone());
+                    (Arc::clone(&cluster.running[id].backend), approval.clone());
                 calls.spawn(async move { node.change_members(change, APPROVAL_TIMEOUT).await });
             }
         }

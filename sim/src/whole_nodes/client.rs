@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::own_disk::{Answer, Readers};
-use quorate_replicator::{Consistency, Error, GroupId, ReadError, Replicator, ShardKey};
+use quorate_replicator::{Consistency, Error, GroupId, ReadError, Backend, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_state::State;
@@ -32,11 +32,11 @@ pub(super) struct Client {
 impl Client {
     /// `readers` are those of the node's databases, if it has any.
     pub(super) fn new(kv: Kv, group: GroupId, readers: Option<Arc<dyn Readers>>) -> Self {
-        let replicator = Arc::clone(kv.session().replicator());
+        let backend = Arc::clone(kv.session().backend());
         let mut names = (0..u16::MAX).flat_map(|it| ShardKey::new("acme", &format!("books{it}")));
-        let namespace = names.find(|it| replicator.group(it) == group).expect("the group exists");
+        let namespace = names.find(|it| backend.group(it) == group).expect("the group exists");
         let database = readers.map(|readers| {
-            let queries = Arc::new(InlineQueries { replicator, readers });
+            let queries = Arc::new(InlineQueries { backend, readers });
             Handle::new(Some(Arc::new(Link { kv: kv.clone(), queries })), &namespace)
         });
         Self { kv, namespace, database }
@@ -63,12 +63,12 @@ impl Client {
     /// Keeps a read of the type open, so that the node leaves its batches to a job. Returns whether
     /// a batch waits at the end.
     pub(super) async fn read_slowly(self) -> bool {
-        let (replicator, reads) = (self.kv.session().replicator(), self.kv.reads().applied());
+        let (backend, reads) = (self.kv.session().backend(), self.kv.reads().applied());
         let options = ReadOptions::default().consistency(Consistency::Local);
         let reading = reads.expect("the node is local").refreshed(&self.namespace, options).await;
         sleep(SLOW_READ).await;
         let group =
-            &replicator.status().groups[replicator.group(&self.namespace).number() as usize];
+            &backend.status().groups[backend.group(&self.namespace).number() as usize];
         reading.is_ok() && group.reason.is_none() && group.applied < group.committed
     }
 }
@@ -76,7 +76,7 @@ impl Client {
 /// Answers queries without the threads of a real node, whose timing no seed decides.
 #[derive(Debug)]
 struct InlineQueries {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     readers: Arc<dyn Readers>,
 }
 
@@ -89,7 +89,7 @@ impl Queries for InlineQueries {
         options: ReadOptions,
     ) -> Result<Answer, ReadError> {
         let fresh =
-            self.replicator.read_barrier(shard, options.consistency, options.within).await?;
+            self.backend.read_barrier(shard, options.consistency, options.within).await?;
         self.readers.answer(fresh.group, &query).ok_or(ReadError::Closed)
     }
 }

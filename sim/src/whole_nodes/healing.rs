@@ -60,7 +60,7 @@ impl Healing<'_, '_> {
         let (end, mut cuts) = (self.cluster.began.elapsed() + PATIENCE, self.cluster.rng.u8(..4));
         loop {
             let views =
-                self.cluster.running.iter().map(|(id, it)| (*id, it.replicator.status().groups));
+                self.cluster.running.iter().map(|(id, it)| (*id, it.backend.status().groups));
             let views: BTreeMap<_, _> = views.collect();
             let Some(odd) = self.cluster.group_with_other_members() else {
                 return Ok(());
@@ -111,9 +111,9 @@ impl Healing<'_, '_> {
             {
                 return violation(format!("{id} wants to {change}, although that node answers"));
             }
-            let replicator = Arc::clone(&self.cluster.running[id].replicator);
+            let backend = Arc::clone(&self.cluster.running[id].backend);
             call.spawn(
-                async move { replicator.change_members(change, CHANGE_TIMEOUT).await.is_ok() },
+                async move { backend.change_members(change, CHANGE_TIMEOUT).await.is_ok() },
             );
             has_begun = true;
         }

@@ -9,7 +9,7 @@ use quorate::access::{
 use quorate::kv::{KvError, Op, PutOptions};
 use quorate::{
     Accepted, Bytes, Cursor, Decision, Frame, FrameId, Handler, HandlerError, Kv, Node,
-    ProposeError, Rejection, Replicator, ReplicatorExt as _, Reply, Scope, Session, SessionId,
+    ProposeError, Rejection, Backend, BackendExt as _, Reply, Scope, Session, SessionId,
     ShardKey,
 };
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -28,8 +28,8 @@ impl Handler for Recorder {
 
 const GROUPS: &str = "shard.groups = 3";
 
-fn caller(node: &Node, principal: &str) -> Arc<dyn Replicator> {
-    Arc::new(Caller::new(Arc::clone(node.replicator()), node.shards(), principal))
+fn caller(node: &Node, principal: &str) -> Arc<dyn Backend> {
+    Arc::new(Caller::new(Arc::clone(node.backend()), node.shards(), principal))
 }
 
 fn kv(node: &Node, principal: &str) -> Kv {
@@ -51,7 +51,7 @@ async fn grant(node: &Node, principal: &str, namespaces: &str, rights: &[Right])
 }
 
 /// Opens a session, and returns its first frame.
-async fn first_frame(replicator: &Arc<dyn Replicator>) -> Frame {
+async fn first_frame(replicator: &Arc<dyn Backend>) -> Frame {
     let session = SessionId::random().unwrap();
     replicator.propose(Frame::open_session(session, shard()), MINUTE).await.unwrap();
     Frame::new(FrameId { session, serial: 1 }, shard(), Op::put(b"key", b"value").encode())
@@ -61,7 +61,7 @@ async fn first_frame(replicator: &Arc<dyn Replicator>) -> Frame {
 async fn grants_and_revocations_hold_in_every_group_on_every_node() {
     let cluster = raft(GROUPS).await;
     let nodes: [_; 3] = nodes(&cluster);
-    let shards = nodes[0].replicator().shard_of_each_group();
+    let shards = nodes[0].backend().shard_of_each_group();
     let alice = nodes.each_ref().map(|node| kv(node, "alice"));
     put(&alice[1], &shards[0]).await.unwrap();
     assert!(!nodes[1].shards().has_policy());
@@ -139,7 +139,7 @@ async fn subscribers_get_the_operations_that_they_may_watch() {
     let cluster = raft("").await;
     let nodes: [_; 3] = nodes(&cluster);
     let node = nodes[0];
-    let subscribe = async |replicator: &Arc<dyn Replicator>| {
+    let subscribe = async |replicator: &Arc<dyn Backend>| {
         let (sender, receiver) = unbounded_channel();
         let subscribing =
             replicator.subscribe(Scope::All, Cursor::now(), Arc::new(Recorder(sender)));
@@ -149,7 +149,7 @@ async fn subscribers_get_the_operations_that_they_may_watch() {
     grant(node, "bob", "acme/*", &[Right::Watch]).await;
     let (_subscription, mut of_bob) = subscribe(&caller(node, "bob")).await;
     grant(node, "alice", "*", &[Right::Write]).await;
-    let (_subscription, mut of_program) = subscribe(node.replicator()).await;
+    let (_subscription, mut of_program) = subscribe(node.backend()).await;
     let alice = kv(node, "alice");
     assert!(is_forbidden(&kv(node, "bob"), &shard()).await);
     put(&alice, &ShardKey::new("other", "jobs").unwrap()).await.unwrap();
@@ -243,7 +243,7 @@ async fn next_change_completes_an_interrupted_one() {
     let access = Access::new(kv(node, "alice"));
     let (sender, mut changes) = unbounded_channel();
     let recorder = Arc::new(Recorder(sender));
-    let _subscription = node.replicator().subscribe(Scope::All, Cursor::now(), recorder).await;
+    let _subscription = node.backend().subscribe(Scope::All, Cursor::now(), recorder).await;
     tokio::select! {
         biased;
         _ = changes.recv() => {}

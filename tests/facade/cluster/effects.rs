@@ -321,7 +321,7 @@ async fn stream_has_only_the_namespaces_that_its_principal_may_watch() {
     let node = single().await;
     let own: Pattern = "acme/other".parse().unwrap();
     node.access().grant("ann", own, &[Right::Watch], MINUTE).await.unwrap();
-    let caller = Caller::new(Arc::clone(node.replicator()), node.shards(), "ann");
+    let caller = Caller::new(Arc::clone(node.backend()), node.shards(), "ann");
     let kv = Kv::new(Arc::new(Session::new(Arc::new(caller)).unwrap()), node.shards());
     let mut all = State::<Desk>::new(kv, &shard()).all_commands(Cursor::now()).await.unwrap();
     desk(&node).propose(Command::Book(1)).await.unwrap();

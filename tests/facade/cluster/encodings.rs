@@ -10,7 +10,7 @@ use quorate::kv::ReadOptions;
 use quorate::state::{Context, Replicated, State};
 use quorate::{
     Bytes, Config, Decision, ErrorKind, Frame, FrameRole, Kv, Node, NodeBuilder, ProposeError,
-    ReadError, Replicator, Session, ShardKey,
+    ReadError, Backend, Session, ShardKey,
 };
 use quorate_conformance::database::{Redb, RedbCommand};
 use quorate_conformance::fake::{FakeReplicator, Script};
@@ -43,11 +43,11 @@ enum Mishap {
 
 /// A replicator that injects the next `Mishap` into each proposal of a command.
 #[derive(Debug)]
-struct Route(Arc<dyn Replicator>, Mutex<VecDeque<Mishap>>);
+struct Route(Arc<dyn Backend>, Mutex<VecDeque<Mishap>>);
 
 #[async_trait]
 impl Script for Route {
-    fn inner(&self) -> Option<&dyn Replicator> {
+    fn inner(&self) -> Option<&dyn Backend> {
         Some(&*self.0)
     }
 
@@ -75,7 +75,7 @@ const CASES: [&[Mishap]; 3] = [
 
 /// Returns a client like `kv` whose commands meet the mishaps.
 fn routed(kv: &Kv, mishaps: &[Mishap]) -> Kv {
-    let route = Route(Arc::clone(kv.session().replicator()), Mutex::new(mishaps.to_vec().into()));
+    let route = Route(Arc::clone(kv.session().backend()), Mutex::new(mishaps.to_vec().into()));
     let session = Session::new(FakeReplicator::new(route)).unwrap();
     Kv::with_reads(Arc::new(session), Arc::clone(kv.reads()))
 }

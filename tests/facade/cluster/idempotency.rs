@@ -57,7 +57,7 @@ async fn subscriber_gets_the_plain_operation_and_a_repeat_as_refused() {
     let (sender, mut frames) = unbounded_channel();
     let handler = Arc::new(Recorder(sender));
     let _subscription =
-        node.replicator().subscribe(Scope::All, Cursor::now(), handler).await.unwrap();
+        node.backend().subscribe(Scope::All, Cursor::now(), handler).await.unwrap();
     for is_refused in [false, true] {
         attempt(node).await;
         let (payload, reply) = frames.recv().await.unwrap();

@@ -56,7 +56,7 @@ async fn applied(node: &Node, records: &Records) -> Vec<(usize, Position)> {
     });
     let subscription = subscribed.await.unwrap();
     for (namespace, _) in records.iter().take(16) {
-        let newest = node.replicator().read_barrier(namespace, Consistency::Linearizable, MINUTE);
+        let newest = node.backend().read_barrier(namespace, Consistency::Linearizable, MINUTE);
         subscription.wait_handled(newest.await.unwrap()).await.unwrap();
     }
     let indexes: std::collections::HashMap<_, _> =

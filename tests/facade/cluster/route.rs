@@ -12,7 +12,7 @@ use quorate::kv::{
 use quorate::shard::envelope;
 use quorate::state::wire;
 use quorate::testing::Cluster;
-use quorate::{Bytes, Decision, Frame, Kv, ProposeError, ReadError, Replicator, Session, ShardKey};
+use quorate::{Bytes, Decision, Frame, Kv, ProposeError, ReadError, Backend, Session, ShardKey};
 use quorate_conformance::fake::{FakeReplicator, Script};
 use tokio::time::{sleep, timeout};
 
@@ -57,12 +57,12 @@ impl Route {
 
 #[async_trait]
 impl Script for Route {
-    fn inner(&self) -> Option<&dyn Replicator> {
-        Some(&**self.kv().session().replicator())
+    fn inner(&self) -> Option<&dyn Backend> {
+        Some(&**self.kv().session().backend())
     }
 
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
-        self.kv().session().replicator().propose(frame, within).await
+        self.kv().session().backend().propose(frame, within).await
     }
 }
 

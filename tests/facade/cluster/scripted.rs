@@ -305,7 +305,7 @@ fn node_without_threads_closes_after_its_runtime_has_ended() {
         Cluster::builder("raft", 1).start().await.unwrap()
     }
     let cluster = start();
-    let replicator = Arc::clone(cluster.node(NodeId::new(1)).replicator());
+    let replicator = Arc::clone(cluster.node(NodeId::new(1)).backend());
     let other = tokio::runtime::Builder::new_current_thread().build().unwrap();
     other.block_on(replicator.close()).unwrap();
 }

@@ -168,7 +168,7 @@ async fn group_switches_when_its_last_old_member_is_gone() {
         sleep(MINUTE).await;
         assert!(problem(node).unwrap().contains(&old.to_string()));
         assert_eq!(counter(member).propose(Command::Add).await.unwrap(), new.number() - 2);
-        node.replicator().change_members(MemberChange::Remove { node: old }, MINUTE).await.unwrap();
+        node.backend().change_members(MemberChange::Remove { node: old }, MINUTE).await.unwrap();
     }
     sleep(MINUTE).await;
     let [_, _, _, new @ ..] = nodes::<6>(&cluster);
@@ -207,7 +207,7 @@ async fn rights_limits_and_keys_apply() {
     one.access().grant("root2", Pattern::all(), &[Right::Admin], MINUTE).await.unwrap();
     one.access().grant("ann", acme.clone(), &[Right::Read, Right::Write], MINUTE).await.unwrap();
     let of = |principal: &str, namespace: &ShardKey| {
-        let caller = Caller::new(Arc::clone(one.replicator()), one.shards(), principal);
+        let caller = Caller::new(Arc::clone(one.backend()), one.shards(), principal);
         let kv = Kv::new(Arc::new(Session::new(Arc::new(caller)).unwrap()), one.shards());
         State::<Counter<1>>::new(kv, namespace).within(MINUTE)
     };
@@ -262,7 +262,7 @@ async fn namespace_with_a_value_stays_in_its_group() {
 async fn dropped_node_ends_although_its_type_is_not_active() {
     let hub = MemoryHub::new(1);
     let alone = builder(&hub, 1).register::<Counter<1>>().open().await.unwrap();
-    let replicator = Arc::downgrade(alone.replicator());
+    let replicator = Arc::downgrade(alone.backend());
     sleep(MINUTE).await;
     drop(alone);
     sleep(MINUTE).await;

@@ -7,7 +7,7 @@ use quorate_client::{Client, ClientConfig};
 use quorate_conformance::replicator::Cluster;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
-use quorate_replicator::{Driver, Replicator};
+use quorate_replicator::{Driver, Backend};
 
 use crate::served::Served;
 
@@ -37,7 +37,7 @@ impl<D: EngineDriver + Clone + std::fmt::Debug> Cluster for ClientCluster<D>
 where
     Hosted<D>: Driver<Config = D::Config>,
 {
-    fn nodes(&self) -> Vec<Arc<dyn Replicator>> {
+    fn nodes(&self) -> Vec<Arc<dyn Backend>> {
         self.clients.iter().map(Client::replicator).collect()
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use quorate_client::{Client, ClientConfig, ClientError, Service};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
-use quorate_replicator::{ClusterId, Driver, Durability, NodeId, Replicator, Transport as _};
+use quorate_replicator::{ClusterId, Driver, Durability, NodeId, Backend, Transport as _};
 use quorate_shard::{Shards, ShardsBuilder};
 use quorate_transport_network::{
     Authority, Clients, Identity, Limits, NetworkConfig, Subject, Validity,
@@ -107,7 +107,7 @@ where
     }
 
     /// Serves clients of a node through `replicator`, which may alter the node's answers.
-    pub(crate) fn serve_through(&self, node: usize, replicator: Arc<dyn Replicator>) {
+    pub(crate) fn serve_through(&self, node: usize, replicator: Arc<dyn Backend>) {
         let service = Service::new(replicator, &self.shards(node));
         // Capacity for one maximum-size message, so that calls wait for one another.
         self.open_endpoint(node, Arc::new(service.request_bytes_total(0)));

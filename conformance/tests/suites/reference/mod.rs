@@ -18,7 +18,7 @@ use quorate_replicator::{
     Accepted, Batch, BatchFrame, Bytes, CloseError, Commit, Consistency, Cursor, Decision,
     Durability, Event, EventStream, Frame, FrameId, FrameRole, GroupId, GroupStatus, Handler,
     Health, HistoryId, LogTime, NodeId, Outcomes, Pinned, Position, ProposeError, ReadError,
-    Rejection, Replicator, Reply, Resource, Role, Scope, SessionId, ShardKey, StateMachine, Status,
+    Rejection, Backend, Reply, Resource, Role, Scope, SessionId, ShardKey, StateMachine, Status,
     SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
 };
 use tokio::sync::watch;
@@ -93,7 +93,7 @@ struct ReferenceCluster {
 
 #[async_trait]
 impl Cluster for ReferenceCluster {
-    fn nodes(&self) -> Vec<Arc<dyn Replicator>> {
+    fn nodes(&self) -> Vec<Arc<dyn Backend>> {
         lock(&self.nodes).iter().map(|node| Arc::clone(node) as _).collect()
     }
 
@@ -373,7 +373,7 @@ impl Node {
 }
 
 #[async_trait]
-impl Replicator for Node {
+impl Backend for Node {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         let mut decisions = self.propose_many(vec![frame], within).await?;
         Ok(decisions.remove(0))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_engine::SubscriptionId;
 use quorate_replicator::{
-    Consistency, Cursor, GroupId, Handler, Position, ReadError, Replicator as _, Resource, Scope,
+    Consistency, Cursor, GroupId, Handler, Position, ReadError, Backend as _, Resource, Scope,
     SubscribeError, Subscription,
 };
 use tokio::sync::mpsc;

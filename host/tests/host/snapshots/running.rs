@@ -16,7 +16,7 @@ use quorate_engine::{
 use quorate_host::{HostConfig, Hosted, LogConfig};
 use quorate_replicator::{
     Capabilities, ClusterId, Consistency, Decision, Driver, Env, Frame, Health, MonotonicClock,
-    NodeId, OpenError, Replicator, SessionId, Tolerance,
+    NodeId, OpenError, Backend, SessionId, Tolerance,
 };
 use quorate_storage::{Body, Index, Record, Recovered, SimDisk};
 use quorate_transport_memory::MemoryHub;
@@ -136,7 +136,7 @@ async fn open(
     hub: &MemoryHub,
     disk: &SimDisk,
     machine: Gated,
-) -> Result<Arc<dyn Replicator>, OpenError> {
+) -> Result<Arc<dyn Backend>, OpenError> {
     let mut config = HostConfig::default();
     config.cluster = Some(ClusterId::new([1; 16]));
     config.disk = Some(Arc::new(disk.clone()));

@@ -13,7 +13,7 @@ use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted, SwitchError, SwitchOptions, SwitchReport, VerifyReport};
 use quorate_replicator::{
     ClusterId, Commit, Consistency, Cursor, Decision, Driver, Durability, Env, Frame, FrameId,
-    GroupId, MonotonicClock, NodeId, OpenError, Replicator, SessionId, ShardKey, StateMachine,
+    GroupId, MonotonicClock, NodeId, OpenError, Backend, SessionId, ShardKey, StateMachine,
 };
 use quorate_shard::Shards;
 use quorate_shard::kv::{self, Op, Scan};
@@ -99,7 +99,7 @@ impl Home {
     pub(crate) async fn open(
         &self,
         kind: Kind,
-    ) -> Result<(Arc<dyn Replicator>, Shards), OpenError> {
+    ) -> Result<(Arc<dyn Backend>, Shards), OpenError> {
         let (machine, shards) = Shards::builder().build();
         let machine = Box::new(machine);
         let opened =
@@ -194,13 +194,13 @@ impl Model {
     }
 
     /// Opens the session. This is idempotent.
-    pub(crate) async fn open_session(&self, node: &Arc<dyn Replicator>) {
+    pub(crate) async fn open_session(&self, node: &Arc<dyn Backend>) {
         let opened = node.propose(Frame::open_session(SESSION, shard()), LONG).await;
         assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
     }
 
     /// Puts `count` keys and checks each answer.
-    pub(crate) async fn put(&mut self, node: &Arc<dyn Replicator>, count: usize) {
+    pub(crate) async fn put(&mut self, node: &Arc<dyn Backend>, count: usize) {
         let mut left = count;
         while left > 0 {
             let now = left.min(CALL);
@@ -243,7 +243,7 @@ impl Model {
     }
 
     /// Repeats all unsettled frames and checks that their answers are unchanged.
-    pub(crate) async fn repeat(&self, node: &Arc<dyn Replicator>) {
+    pub(crate) async fn repeat(&self, node: &Arc<dyn Backend>) {
         let frames = self.open.iter().map(|(frame, _)| frame.clone()).collect();
         let decisions = node.propose_many(frames, LONG).await.unwrap();
         for ((frame, commit), decision) in self.open.iter().zip(decisions) {
@@ -252,7 +252,7 @@ impl Model {
     }
 
     /// Compares the node's state with the model.
-    pub(crate) async fn check(&self, node: &Arc<dyn Replicator>, shards: &Shards) {
+    pub(crate) async fn check(&self, node: &Arc<dyn Backend>, shards: &Shards) {
         node.read_barrier(&shard(), Consistency::Linearizable, LONG).await.unwrap();
         let (kv, shard) = (shards.kv(), shard());
         let mut found = BTreeMap::new();

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use quorate_host::SwitchOptions;
 use quorate_replicator::{
-    Accepted, Cursor, Handler, HandlerError, Position, Replicator, Scope, SubscribeError,
+    Accepted, Cursor, Handler, HandlerError, Position, Backend, Scope, SubscribeError,
 };
 use tokio::sync::watch;
 
@@ -29,7 +29,7 @@ impl Handler for Seen {
 }
 
 /// The positions of the first `count` frames after `cursor`.
-async fn see(node: &Arc<dyn Replicator>, cursor: Cursor, count: usize) -> Vec<Position> {
+async fn see(node: &Arc<dyn Backend>, cursor: Cursor, count: usize) -> Vec<Position> {
     let (sender, mut reached) = watch::channel(0);
     let seen = Arc::new(Seen { positions: Mutex::default(), count: sender });
     let handler = Arc::clone(&seen) as Arc<dyn Handler>;
@@ -41,7 +41,7 @@ async fn see(node: &Arc<dyn Replicator>, cursor: Cursor, count: usize) -> Vec<Po
 }
 
 /// Expects `Compacted` for `cursor`, and returns the position of the snapshot.
-pub(crate) async fn compacted(node: &Arc<dyn Replicator>, cursor: Cursor) -> Position {
+pub(crate) async fn compacted(node: &Arc<dyn Backend>, cursor: Cursor) -> Position {
     let handler = Arc::new(Seen { positions: Mutex::default(), count: watch::channel(0).0 });
     match node.subscribe(Scope::All, cursor, handler).await {
         Err(SubscribeError::Compacted { snapshot: Some(snapshot), .. }) => snapshot,

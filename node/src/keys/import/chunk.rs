@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::{
-    Commit, Decision, ErrorKind, Frame, Moved, ProposeError, Replicator, ShardKey, Signer,
+    Commit, Decision, ErrorKind, Frame, Moved, ProposeError, Backend, ShardKey, Signer,
 };
 use tokio::time::Instant;
 
@@ -45,7 +45,7 @@ impl Chunk {
     /// Proposes until every frame is answered. Retries are safe: they keep the ids and the order.
     pub(super) async fn propose(
         self,
-        replicator: Arc<dyn Replicator>,
+        backend: Arc<dyn Backend>,
         signer: Option<Arc<Signer>>,
         within: Duration,
     ) -> Result<ChunkResult, Failure> {
@@ -72,7 +72,7 @@ impl Chunk {
                 retry_until = Instant::now() + within;
             };
             let waiting_for =
-                match replicator.propose_many(offered, within.min(chunk_timeout(bytes))).await {
+                match backend.propose_many(offered, within.min(chunk_timeout(bytes))).await {
                     Ok(decisions) => {
                         let before = timeouts;
                         for (at, decision) in open.into_iter().zip(decisions) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate::limits::SESSION_IDLE_MS;
 use quorate::{
     Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, Moved, ProposeError, ReadError,
-    Rejection, Replicator, SessionId, ShardKey, Signer,
+    Rejection, Backend, SessionId, ShardKey, Signer,
 };
 use tokio::time::Instant;
 
@@ -42,7 +42,7 @@ pub(super) enum Earlier {
 /// A session that is opened in each group on first use.
 #[derive(Debug)]
 pub(super) struct Session<'a> {
-    replicator: &'a Arc<dyn Replicator>,
+    backend: &'a Arc<dyn Backend>,
     id: SessionId,
     /// Set if the cluster requires signed frames.
     signer: Option<Arc<Signer>>,
@@ -65,13 +65,13 @@ pub(super) struct Session<'a> {
 impl<'a> Session<'a> {
     /// Returns the session for the file with this digest, and whether an earlier run began it.
     pub(super) fn begin(
-        replicator: &'a Arc<dyn Replicator>,
+        backend: &'a Arc<dyn Backend>,
         state_dir: Option<&Path>,
         digest: &blake3::Hash,
         options: &ImportArgs,
         within: Duration,
     ) -> Result<(Self, bool), Failure> {
-        let signer = replicator.signer().map_err(Failure::service)?.map(Arc::new);
+        let signer = backend.signer().map_err(Failure::service)?.map(Arc::new);
         // A signed import cannot resume, because its signing key is not stored.
         let state_dir = state_dir.filter(|_| signer.is_none());
         let (state, resumed) = match state_dir {
@@ -89,13 +89,13 @@ impl<'a> Session<'a> {
             (None, None) => SessionId::random().map_err(Failure::service)?,
         };
         let (groups, renewed) = (HashMap::new(), Instant::now());
-        let namespaces = (replicator.status().groups.len() > 1).then(HashSet::new);
+        let namespaces = (backend.status().groups.len() > 1).then(HashSet::new);
         let earlier_groups = state.iter().flat_map(ImportState::groups);
         let session = Self {
             earlier_groups: earlier_groups.copied().map(GroupId::new).collect(),
             unanswered: HashSet::new(),
             pass: state.as_ref().map(ImportState::pass).cloned().unwrap_or_default(),
-            replicator,
+            backend,
             id,
             signer,
             state,
@@ -115,10 +115,10 @@ impl<'a> Session<'a> {
         if let Some(known) = namespaces.get(shard) {
             return Ok(known.clone());
         }
-        let reached = self.replicator.read_barrier(shard, Consistency::Linearizable, self.within);
+        let reached = self.backend.read_barrier(shard, Consistency::Linearizable, self.within);
         let group = reached.await.map_err(Failure::service)?.group;
         // The home group needs no address.
-        let is_home = group == self.replicator.group(shard);
+        let is_home = group == self.backend.group(shard);
         let addressed = if is_home { shard.clone() } else { shard.in_group(group) };
         namespaces.insert(addressed.clone());
         if !is_home && let Some(state) = &mut self.state {
@@ -193,7 +193,7 @@ impl<'a> Session<'a> {
         &self,
         chunk: Chunk,
     ) -> impl Future<Output = Result<ChunkResult, Failure>> + use<> {
-        chunk.propose(Arc::clone(self.replicator), self.signer.clone(), self.within)
+        chunk.propose(Arc::clone(self.backend), self.signer.clone(), self.within)
     }
 
     /// Returns whether any run of this import has recorded a refused line.
@@ -213,7 +213,7 @@ impl<'a> Session<'a> {
         shard: &ShardKey,
         serial: u64,
     ) -> Result<u64, Failure> {
-        let group = self.replicator.group(shard).number();
+        let group = self.backend.group(shard).number();
         if let Some((_, first)) = self.groups.get(&group) {
             return Ok(*first);
         }
@@ -266,7 +266,7 @@ impl<'a> Session<'a> {
         let deadline = Instant::now() + self.within;
         let mut backoff = BACKOFF;
         loop {
-            match self.replicator.decision(shard, id, self.within.min(ATTEMPT_TIMEOUT)).await {
+            match self.backend.decision(shard, id, self.within.min(ATTEMPT_TIMEOUT)).await {
                 Ok(decision) => return Ok(Some(decision)),
                 Err(ReadError::Forgotten) => return Ok(None),
                 // An election is in progress, or a node is restarting.
@@ -295,12 +295,12 @@ impl<'a> Session<'a> {
         let mut backoff = BACKOFF;
         loop {
             let open = match &self.signer {
-                Some(signer) => signer.open_session(shard, &self.replicator.status()),
+                Some(signer) => signer.open_session(shard, &self.backend.status()),
                 None => Ok(Frame::open_session(self.id, shard.clone())),
             };
             let open = open.map_err(Failure::service)?;
             let problem =
-                match self.replicator.propose(open, self.within.min(ATTEMPT_TIMEOUT)).await {
+                match self.backend.propose(open, self.within.min(ATTEMPT_TIMEOUT)).await {
                     Ok(Decision::Accept(_)) => return Ok(()),
                     // The log time that an idle group last reported was stale.
                     Ok(Decision::Reject(rejection @ Rejection::Expired)) => rejection.to_string(),
@@ -329,7 +329,7 @@ impl<'a> Session<'a> {
     /// Returns whether a node reports the session as open.
     async fn is_open(&self, shard: &ShardKey) -> bool {
         let id = FrameId { session: self.id, serial: FrameId::OPEN };
-        let decision = self.replicator.decision(shard, id, self.within.min(ATTEMPT_TIMEOUT)).await;
+        let decision = self.backend.decision(shard, id, self.within.min(ATTEMPT_TIMEOUT)).await;
         matches!(decision, Ok(Decision::Accept(_)))
     }
 
@@ -342,7 +342,7 @@ impl<'a> Session<'a> {
             let mut close = Frame::close_session(self.id, shard.clone());
             sign(self.signer.as_deref(), std::slice::from_mut(&mut close))?;
             if let Err(error) =
-                self.replicator.propose(close, self.within.min(ATTEMPT_TIMEOUT)).await
+                self.backend.propose(close, self.within.min(ATTEMPT_TIMEOUT)).await
             {
                 // The unused session expires eventually.
                 tracing::warn!(%error, "the session of the import was not closed");

@@ -10,7 +10,7 @@ use quorate::access::Right;
 use quorate::events::{Append, Appended, Place};
 use quorate::kv::{DeleteOptions, KvError, PutOptions, ReadOptions, Scan};
 use quorate::lock::{LockOptions, Locks};
-use quorate::{Client, GroupId, ReplicatorExt as _};
+use quorate::{Client, GroupId, BackendExt as _};
 use tokio::runtime::Runtime;
 
 use super::deployment::{Deployment, Driver, GROUPS, TENANT_NAME};
@@ -93,7 +93,7 @@ impl Users {
         self.runtime.block_on(patiently(async {
             let mut groups = Vec::new();
             while groups.is_empty() || groups.iter().any(|it| *it < Some(2)) {
-                for shard in client.replicator().shard_of_each_group() {
+                for shard in client.backend().shard_of_each_group() {
                     client.kv().put(&shard, b"key", b"", put_options()).await.unwrap();
                 }
                 let statuses = client.statuses(PATIENCE).await.into_iter();

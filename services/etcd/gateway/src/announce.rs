@@ -69,7 +69,7 @@ pub(crate) async fn urls(shared: &Arc<Shared>) -> Result<BTreeMap<NodeId, String
 pub(crate) async fn run(shared: Weak<Shared>, url: String) {
     let (mut pace, mut has_warned) = (Pace::default(), false);
     while let Some(tenant) = shared.upgrade().as_ref().and_then(key_space) {
-        let status = tenant.kv.session().replicator().status();
+        let status = tenant.kv.session().backend().status();
         let groups = status.groups.iter().filter(|it| it.members.len() + it.learners.len() > 1);
         let situation = Vec::from_iter(groups.map(|it| it.members.clone()));
         if !situation.is_empty() && pace.is_due(situation) {

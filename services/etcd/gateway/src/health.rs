@@ -43,7 +43,7 @@ pub(crate) async fn probe(uri: &Uri, kv: &Kv, node: Option<&Node>) -> Response {
         || path == "/health" && parameters.any(|it| it == "serializable=true");
     let level = if is_liveness { Consistency::Local } else { Consistency::Linearizable };
     let shard = ShardKey::new("quorate", "ready").expect("both names are valid");
-    let is_healthy = kv.session().replicator().read_barrier(&shard, level, TIMEOUT).await.is_ok()
+    let is_healthy = kv.session().backend().read_barrier(&shard, level, TIMEOUT).await.is_ok()
         && (is_liveness || node.is_none_or(|node| node.life_cycle().stage().reason().is_none()));
     let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let reason = if is_healthy { "" } else { "RAFT NO LEADER" };

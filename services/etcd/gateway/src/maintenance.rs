@@ -18,11 +18,11 @@ pub(crate) const VERSION: &str = "3.7.0";
 
 /// Returns the status of the node and of the key space's group, as the principal may see them.
 async fn group(tenant: &Tenant) -> Result<(quorate::Status, GroupStatus), Status> {
-    let replicator = tenant.kv.session().replicator();
+    let backend = tenant.kv.session().backend();
     // The namespace may have moved away from its home group.
-    let position = replicator.read_barrier(&tenant.shard, Consistency::Local, WITHIN).await;
+    let position = backend.read_barrier(&tenant.shard, Consistency::Local, WITHIN).await;
     let (id, status) =
-        (position.map_err(|it| errors::of_read(it.into()))?.group, replicator.status());
+        (position.map_err(|it| errors::of_read(it.into()))?.group, backend.status());
     let group = status.groups.iter().find(|it| it.group == id).or_else(|| status.groups.first());
     let group = group.cloned().ok_or(errors::NO_LEADER)?;
     Ok((status, group))

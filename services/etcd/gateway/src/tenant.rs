@@ -97,7 +97,7 @@ impl Tenant {
         let header = Header {
             cluster_id: u64::from(crc32fast::hash(&[&cluster, shard.as_str().as_bytes()].concat()))
                 + 1,
-            member_id: kv.session().replicator().status().node.number(),
+            member_id: kv.session().backend().status().node.number(),
             revision: 0,
             // A move or a driver switch lowers the real term, which Patroni takes for a stale node.
             raft_term: 1,

@@ -7,12 +7,12 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_lock::{LockOptions, Locks};
 use quorate_replicator::limits::SESSION_UNSETTLED_MAX;
-use quorate_replicator::{Driver, Durability, Env, MonotonicClock, NodeId, Replicator, Session};
+use quorate_replicator::{Driver, Durability, Env, MonotonicClock, NodeId, Backend, Session};
 use quorate_shard::{Kv, Shards};
 
 use crate::support::{builder, shard};
 
-async fn open() -> (Arc<dyn Replicator>, Shards) {
+async fn open() -> (Arc<dyn Backend>, Shards) {
     let (machine, shards) = builder().build();
     let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
     env.durability = Durability::Memory;

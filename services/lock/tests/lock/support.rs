@@ -13,7 +13,7 @@ use quorate_lock::protocol::{self, Acquired};
 use quorate_lock::{LockExtension, LockStatistics, Locks};
 use quorate_replicator::{
     Bytes, Commit, Decision, Durability, Frame, FrameId, FrameRole, GroupStatus, Health, NodeId,
-    Position, ProposeError, Replicator, Reply, Resource, Role, Session, ShardKey, Status,
+    Position, ProposeError, Backend, Reply, Resource, Role, Session, ShardKey, Status,
 };
 use quorate_shard::{Kv, ShardView, Shards, ShardsBuilder, envelope};
 use tokio::time::{Instant, sleep};
@@ -166,7 +166,7 @@ pub(crate) fn clients<const COUNT: usize>() -> [(Locks, Arc<FakeReplicator<Link>
         let (harness, answered) = (Arc::clone(&harness), Mutex::default());
         let lost = Mutex::default();
         let link = FakeReplicator::new(Link { harness, delivery, proposed, answered, lost });
-        let session = Session::new(Arc::clone(&link) as Arc<dyn Replicator>).unwrap();
+        let session = Session::new(Arc::clone(&link) as Arc<dyn Backend>).unwrap();
         let shards = link.harness().shards.clone();
         (Locks::new(Kv::new(Arc::new(session), &shards)).unwrap(), link)
     })

@@ -260,8 +260,8 @@ impl<D: Database> Handle<D> {
     }
 
     async fn stream(&self, scope: Scope, from: Cursor) -> Result<Commands<D::Command>, Error> {
-        let replicator = &**self.link()?.kv.session().replicator();
-        let commands = Commands::start(replicator, scope, from, |it| body::<D>(operation_of(it)));
+        let backend = &**self.link()?.kv.session().backend();
+        let commands = Commands::start(backend, scope, from, |it| body::<D>(operation_of(it)));
         Ok(commands.await?.warning(Codec::of::<D::Command>()))
     }
 

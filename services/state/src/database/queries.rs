@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use quorate_replicator::frozen_text::TOO_SLOW;
 use quorate_replicator::own_disk::{Answer, Readers};
-use quorate_replicator::{Bytes, ReadError, Replicator, ShardKey};
+use quorate_replicator::{Bytes, ReadError, Backend, ShardKey};
 use quorate_shard::kv::ReadOptions;
 use tokio::sync::Semaphore;
 
@@ -40,17 +40,17 @@ pub trait Queries: Debug + Send + Sync + 'static {
 /// The databases in this process.
 #[derive(Debug)]
 pub struct LocalQueries {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     readers: Arc<dyn Readers>,
     slots: Semaphore,
     threads: Arc<Semaphore>,
 }
 
 impl LocalQueries {
-    /// `readers` must belong to the state machine of `replicator`.
-    pub fn new(replicator: Arc<dyn Replicator>, readers: Arc<dyn Readers>) -> Self {
+    /// `readers` must belong to the state machine of `backend`.
+    pub fn new(backend: Arc<dyn Backend>, readers: Arc<dyn Readers>) -> Self {
         let (slots, threads) = (Semaphore::new(QUERIES_MAX), Arc::new(Semaphore::new(THREADS_MAX)));
-        Self { replicator, readers, slots, threads }
+        Self { backend, readers, slots, threads }
     }
 }
 
@@ -64,7 +64,7 @@ impl Queries for LocalQueries {
     ) -> Result<Answer, ReadError> {
         let ReadOptions { consistency, within, .. } = options;
         let began = tokio::time::Instant::now();
-        let group = self.replicator.read_barrier(shard, consistency, within).await?.group;
+        let group = self.backend.read_barrier(shard, consistency, within).await?.group;
         let mut stage = "it waited while 16 other queries ran";
         let answer = async {
             let _slot = self.slots.acquire().await.ok()?;

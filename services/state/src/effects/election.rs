@@ -66,7 +66,7 @@ impl Election {
                 }
             }
         };
-        let has_groups = self.kv.session().replicator().status().groups.len() > 1;
+        let has_groups = self.kv.session().backend().status().groups.len() > 1;
         let main = tokio::select! {
             biased;
             guard = acquired => Some(Arc::new(guard?)),
@@ -112,7 +112,7 @@ impl Election {
 
     /// Returns whether a refusal may end with the upgrade of other nodes.
     fn may_become_valid(&self) -> bool {
-        let status = self.kv.session().replicator().status();
+        let status = self.kv.session().backend().status();
         let may_meet_other_nodes = self.kv.reads().applied().is_none()
             && status.groups.first().is_some_and(|group| group.members.len() > 1);
         may_meet_other_nodes && self.began.elapsed() < UPGRADE_TIMEOUT
@@ -123,7 +123,7 @@ impl Election {
         let named = |suffix: &dyn Display| {
             ShardKey::parse(&format!("{}-{suffix}", wire::LOCK_NAMESPACE)).expect("it is valid")
         };
-        let home_groups = self.kv.session().replicator().status().home_groups().len() as u32;
+        let home_groups = self.kv.session().backend().status().home_groups().len() as u32;
         // Prefer a name whose home group is `group`, because a client's write also needs the home
         // group. A group that was added later is no namespace's home, so it is addressed
         // explicitly.
@@ -157,8 +157,8 @@ impl Election {
     }
 
     async fn group_of(&self, namespace: &ShardKey) -> Result<GroupId, Error> {
-        let replicator = self.kv.session().replicator();
-        Ok(replicator.read_barrier(namespace, Consistency::Linearizable, TTL).await?.group)
+        let backend = self.kv.session().backend();
+        Ok(backend.read_barrier(namespace, Consistency::Linearizable, TTL).await?.group)
     }
 }
 
@@ -211,7 +211,7 @@ impl Term {
     /// Returns the lock under which the effects of a namespace run, unless another process has it.
     pub(super) async fn lock_for(&self, namespace: &ShardKey) -> Result<Option<Arc<Guard>>, Error> {
         let Self { election, main, has_groups, groups, .. } = self;
-        let main_group = election.kv.session().replicator().group(&election.home);
+        let main_group = election.kv.session().backend().group(&election.home);
         let group = if *has_groups { election.group_of(namespace).await? } else { main_group };
         if group == main_group {
             return Ok(main.clone());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Backoff, Error, ErrorKind, ReplicatorExt as _, ShardKey};
+use quorate_replicator::{Backoff, Error, ErrorKind, BackendExt as _, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::wire;
@@ -149,7 +149,7 @@ impl<'a> Scheduler<'a> {
         after: Option<&ShardKey>,
     ) -> Result<Vec<ShardKey>, Error> {
         let Some(namespace) = asked.last() else {
-            *asked = self.kv.session().replicator().shard_of_each_active_group();
+            *asked = self.kv.session().backend().shard_of_each_active_group();
             return Ok(Vec::new());
         };
         // Read locally, because a barrier would keep idle groups awake. A turn reads its outbox

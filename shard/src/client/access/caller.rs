@@ -14,7 +14,7 @@ use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
     DecidedBatch, Decision, EventStream, Frame, FrameId, FrameRole, GroupId, Handler, Health,
     HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Rejection,
-    Replicator, Reply, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Backend, Reply, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
 use super::subscriber::Subscriber;
@@ -24,14 +24,14 @@ use crate::access::right::Right;
 use crate::access::wire::{Attributed, is_change, operation_of};
 use crate::envelope::denial::Denial;
 
-/// The future of [`Replicator::propose`].
+/// The future of [`Backend::propose`].
 type Proposal<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;
 
-/// A node's replicator, as one authenticated principal may use it.
+/// A node's backend, as one authenticated principal may use it.
 ///
 /// - Proposals carry the principal's name once a policy exists, and the state machine checks them.
 ///   Where members may lie, clients add and sign the name themselves.
-/// - [`decision`](Replicator::decision) withholds replies, since it cannot tell whose they are.
+/// - [`decision`](Backend::decision) withholds replies, since it cannot tell whose they are.
 ///   Proposing the frame again returns the reply to its owner.
 /// - Subscriptions deliver only the frames that the principal may watch.
 ///
@@ -39,7 +39,7 @@ type Proposal<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> 
 /// authorize them, and all reads.
 #[derive(Debug)]
 pub struct Caller {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     shards: Shards,
     principal: Arc<str>,
     /// Whether the caller is the program that embeds the node.
@@ -49,10 +49,10 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Creates the replicator of a remote principal. `shards` must belong to `replicator`.
-    pub fn new(replicator: Arc<dyn Replicator>, shards: &Shards, principal: &str) -> Self {
+    /// Creates the backend of a remote principal. `shards` must belong to `backend`.
+    pub fn new(backend: Arc<dyn Backend>, shards: &Shards, principal: &str) -> Self {
         Self {
-            replicator: replicator.unprivileged().unwrap_or(replicator),
+            backend: backend.unprivileged().unwrap_or(backend),
             shards: shards.clone(),
             principal: principal.into(),
             is_embedded: false,
@@ -60,9 +60,9 @@ impl Caller {
         }
     }
 
-    /// Creates the replicator of the program that embeds the node, which acts as [`ROOT`].
-    pub fn embedded(replicator: Arc<dyn Replicator>, shards: &Shards) -> Self {
-        Self { is_embedded: true, ..Self::new(replicator, shards, ROOT) }
+    /// Creates the backend of the program that embeds the node, which acts as [`ROOT`].
+    pub fn embedded(backend: Arc<dyn Backend>, shards: &Shards) -> Self {
+        Self { is_embedded: true, ..Self::new(backend, shards, ROOT) }
     }
 
     /// Returns the name of the principal.
@@ -70,15 +70,15 @@ impl Caller {
         &self.principal
     }
 
-    /// Like [`Replicator::propose`], without allocating a future.
+    /// Like [`Backend::propose`], without allocating a future.
     ///
     /// # Errors
     ///
-    /// As [`Replicator::propose`]. [`ProposeError::Invalid`] may hold a [`Denial`].
+    /// As [`Backend::propose`]. [`ProposeError::Invalid`] may hold a [`Denial`].
     ///
     /// # Cancel safety
     ///
-    /// As [`Replicator::propose`].
+    /// As [`Backend::propose`].
     #[expect(clippy::manual_async_fn, reason = "its future would hold the frame twice")]
     pub fn submit(
         &self,
@@ -139,7 +139,7 @@ impl Caller {
 
     fn propose_once(&self, frame: &Frame, within: Duration) -> Proposal<'_> {
         match self.prepare(frame) {
-            Ok(frame) => self.replicator.propose(frame, within),
+            Ok(frame) => self.backend.propose(frame, within),
             Err(error) => Box::pin(ready(Err(error))),
         }
     }
@@ -150,7 +150,7 @@ impl Caller {
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
         let frames = frames.iter().map(|frame| self.prepare(frame)).collect::<Result<_, _>>()?;
-        self.replicator.propose_many(frames, within).await
+        self.backend.propose_many(frames, within).await
     }
 
     /// Returns the frame as it enters the log.
@@ -200,7 +200,7 @@ impl Caller {
     }
 
     fn is_believed(&self) -> bool {
-        *self.is_believed.get_or_init(|| !self.replicator.status().members_may_lie())
+        *self.is_believed.get_or_init(|| !self.backend.status().members_may_lie())
     }
 
     /// Applies all acknowledged changes of the policy, so that a lagging node does not deny a right
@@ -227,14 +227,14 @@ impl Caller {
         }
         let Ok(attributed) = self.attribute(&frame) else { return Decision::Timeout };
         let started = self.now();
-        match self.replicator.propose(attributed, within).await {
+        match self.backend.propose(attributed, within).await {
             Ok(Decision::Reject(Rejection::IdReused)) => {}
             outcome => return outcome.unwrap_or(Decision::Timeout),
         }
         let policy = self.shards.policy(&frame.shard);
         let may_read = policy.allows(&self.principal, Right::Read, &frame.shard);
         let left = within.saturating_sub(self.now() - started);
-        let decision = self.replicator.propose(frame, left).await.unwrap_or(Decision::Timeout);
+        let decision = self.backend.propose(frame, left).await.unwrap_or(Decision::Timeout);
         if may_read { decision } else { without_reply(decision) }
     }
 }
@@ -259,7 +259,7 @@ fn without_reply(mut decision: Decision) -> Decision {
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
-impl Replicator for Caller {
+impl Backend for Caller {
     // Not an `async fn`, so that an embedded node without a policy allocates no second future.
     fn propose<'life0, 'async_trait>(
         &'life0 self,
@@ -272,7 +272,7 @@ impl Replicator for Caller {
     {
         if self.is_embedded && !self.shards.has_policy() && !is_change(operation_of(&frame.payload))
         {
-            return self.replicator.propose(frame, within);
+            return self.backend.propose(frame, within);
         }
         Box::pin(self.submit(frame, within))
     }
@@ -283,7 +283,7 @@ impl Replicator for Caller {
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
         if self.is_embedded && !self.shards.has_policy() {
-            return self.replicator.propose_many(frames, within).await;
+            return self.backend.propose_many(frames, within).await;
         }
         let started = self.now();
         let left = || within.saturating_sub(self.now() - started);
@@ -306,7 +306,7 @@ impl Replicator for Caller {
         id: FrameId,
         within: Duration,
     ) -> Result<Decision, ReadError> {
-        let decision = self.replicator.decision(shard, id, within).await?;
+        let decision = self.backend.decision(shard, id, within).await?;
         let policy = self.shards.policy(shard);
         if policy.allows_all(&self.principal, Right::Admin) {
             Ok(decision)
@@ -325,11 +325,11 @@ impl Replicator for Caller {
     ) -> Result<Subscription, SubscribeError> {
         let (shards, principal) = (self.shards.clone(), Arc::clone(&self.principal));
         let subscriber = Arc::new(Subscriber { handler, shards, principal });
-        self.replicator.subscribe(scope, from, subscriber).await
+        self.backend.subscribe(scope, from, subscriber).await
     }
 
     async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
-        self.replicator.history_id(within).await
+        self.backend.history_id(within).await
     }
 
     async fn read_barrier(
@@ -338,15 +338,15 @@ impl Replicator for Caller {
         level: Consistency,
         within: Duration,
     ) -> Result<Position, ReadError> {
-        self.replicator.read_barrier(shard, level, within).await
+        self.backend.read_barrier(shard, level, within).await
     }
 
     async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        self.replicator.pinned(shard).await
+        self.backend.pinned(shard).await
     }
 
     async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
-        self.replicator.checkpoint(within).await
+        self.backend.checkpoint(within).await
     }
 
     async fn backup(
@@ -354,55 +354,55 @@ impl Replicator for Caller {
         request: BackupRequest,
         within: Duration,
     ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
-        self.replicator.backup(request, within).await
+        self.backend.backup(request, within).await
     }
 
     fn group(&self, shard: &ShardKey) -> GroupId {
-        self.replicator.group(shard)
+        self.backend.group(shard)
     }
 
     fn status(&self) -> Status {
-        self.replicator.status()
+        self.backend.status()
     }
 
     fn group_status(&self, group: GroupId) -> Option<quorate_replicator::GroupStatus> {
-        self.replicator.group_status(group)
+        self.backend.group_status(group)
     }
 
     fn newest_protocol(&self) -> Option<u8> {
-        self.replicator.newest_protocol()
+        self.backend.newest_protocol()
     }
 
     fn health(&self) -> Health {
-        self.replicator.health()
+        self.backend.health()
     }
 
     fn metrics(&self) -> Metrics {
-        self.replicator.metrics()
+        self.backend.metrics()
     }
 
     fn end_session(&self, close: Frame) {
-        self.replicator.end_session(close);
+        self.backend.end_session(close);
     }
 
     fn now(&self) -> Instant {
-        self.replicator.now()
+        self.backend.now()
     }
 
     fn poll_budget(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.replicator.poll_budget(context)
+        self.backend.poll_budget(context)
     }
 
     fn signer(&self) -> io::Result<Option<Signer>> {
-        self.replicator.signer()
+        self.backend.signer()
     }
 
-    fn unprivileged(&self) -> Option<Arc<dyn Replicator>> {
-        self.is_embedded.then(|| Arc::clone(&self.replicator))
+    fn unprivileged(&self) -> Option<Arc<dyn Backend>> {
+        self.is_embedded.then(|| Arc::clone(&self.backend))
     }
 
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
-        self.replicator.decided(group, index).await
+        self.backend.decided(group, index).await
     }
 
     async fn member_batches(
@@ -410,7 +410,7 @@ impl Replicator for Caller {
         group: GroupId,
         after: u64,
     ) -> Result<Vec<DecidedBatch>, ReadError> {
-        self.replicator.member_batches(group, after).await
+        self.backend.member_batches(group, after).await
     }
 
     async fn change_members(
@@ -418,7 +418,7 @@ impl Replicator for Caller {
         change: MemberChange,
         within: Duration,
     ) -> Result<(), AdminError> {
-        self.replicator.change_members(change, within).await
+        self.backend.change_members(change, within).await
     }
 
     async fn transfer(
@@ -427,22 +427,22 @@ impl Replicator for Caller {
         to: NodeId,
         within: Duration,
     ) -> Result<(), AdminError> {
-        self.replicator.transfer(group, to, within).await
+        self.backend.transfer(group, to, within).await
     }
 
     async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        self.replicator.campaign(group, within).await
+        self.backend.campaign(group, within).await
     }
 
     async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        self.replicator.compare_state(group, within).await
+        self.backend.compare_state(group, within).await
     }
 
     fn events(&self) -> EventStream {
-        self.replicator.events()
+        self.backend.events()
     }
 
     async fn close(&self) -> Result<(), CloseError> {
-        self.replicator.close().await
+        self.backend.close().await
     }
 }

@@ -39,7 +39,7 @@ impl Subscriber {
         Some(Accepted { position: accepted.position, frame })
     }
 
-    /// `cursor` is `None` if the replicator passes none.
+    /// `cursor` is `None` if the backend passes none.
     async fn deliver(
         &self,
         batch: &[Accepted],

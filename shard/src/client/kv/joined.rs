@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_replicator::{GroupStatus, ReadError, Replicator, ShardKey};
+use quorate_replicator::{GroupStatus, ReadError, Backend, ShardKey};
 
 /// Remembers that the node has joined all groups, since a status is too costly for every read.
 #[derive(Clone, Debug, Default)]
@@ -14,13 +14,13 @@ impl Joined {
     /// Fails unless the node has joined the group of `shard`, or every group if there is none.
     pub(super) fn check(
         &self,
-        replicator: &dyn Replicator,
+        backend: &dyn Backend,
         shard: Option<&ShardKey>,
     ) -> Result<(), ReadError> {
         if self.0.load(Ordering::Acquire) {
             return Ok(());
         }
-        let status = replicator.status();
+        let status = backend.status();
         let lacks_data =
             |it: &&GroupStatus| !it.has_joined() || it.applied == 0 && it.log_first > 1;
         // A read of a moved namespace notices by itself that its group has no data.
@@ -28,7 +28,7 @@ impl Joined {
         if outside.peek().is_none() {
             self.0.store(true, Ordering::Release);
         }
-        let wanted = shard.map(|shard| replicator.group(shard));
+        let wanted = shard.map(|shard| backend.group(shard));
         let Some(group) = outside.find(|it| wanted.is_none_or(|wanted| it.group == wanted)) else {
             return Ok(());
         };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{LogTime, ProposeError, ReplicatorExt as _, SessionError, ShardKey};
+use quorate_replicator::{LogTime, ProposeError, BackendExt as _, SessionError, ShardKey};
 
 use super::Kv;
 use crate::StateLimit;
@@ -181,7 +181,7 @@ impl Kv {
     ///
     /// Cancel safe.
     pub async fn pinned(&self, shard: &ShardKey) -> Result<PinnedKv, KvReadError> {
-        Ok(PinnedKv::new(self.session.replicator().pinned(shard).await?))
+        Ok(PinnedKv::new(self.session.backend().pinned(shard).await?))
     }
 
     /// Returns the present log time of a namespace, as the node that answers estimates it. Use it
@@ -329,8 +329,8 @@ impl Kv {
     ///
     /// As [`propose`](Self::propose).
     pub async fn state_limits(&self, within: Duration) -> Result<Vec<StateLimit>, KvError> {
-        let (replicator, mut limits) = (self.session.replicator(), Vec::new());
-        for shard in replicator.shard_of_each_group() {
+        let (backend, mut limits) = (self.session.backend(), Vec::new());
+        for shard in backend.shard_of_each_group() {
             let asked = self.ask(&shard, survey::SIZE, &(), ReadOptions::default().within(within));
             let (bytes, bytes_max) = match asked.await {
                 Ok(size) => size,
@@ -340,7 +340,7 @@ impl Kv {
                     return Err(SessionError::Propose(error).into());
                 }
             };
-            limits.push(StateLimit { group: replicator.group(&shard), bytes, bytes_max });
+            limits.push(StateLimit { group: backend.group(&shard), bytes, bytes_max });
         }
         Ok(limits)
     }
@@ -382,7 +382,7 @@ impl Kv {
         within: Duration,
     ) -> Result<Vec<StateLimit>, KvError> {
         let mut limits = Vec::new();
-        for shard in self.session.replicator().shard_of_each_group() {
+        for shard in self.session.backend().shard_of_each_group() {
             let op = state_limit::encode(bytes_max);
             let commit = self.write(&shard, op, within).await?;
             let group = commit.position.group;

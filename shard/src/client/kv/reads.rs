@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::application::Reading;
-use quorate_replicator::{Consistency, ReadError, Replicator, ReplicatorExt, ShardKey};
+use quorate_replicator::{Consistency, ReadError, Backend, BackendExt, ShardKey};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Denial;
@@ -284,7 +284,7 @@ pub trait Reads: fmt::Debug + Send + Sync + 'static {
 /// Reads the applied state in this process, after a read barrier if needed.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    replicator: Arc<dyn Replicator>,
+    backend: Arc<dyn Backend>,
     local: Local,
     joined: Joined,
 }
@@ -361,8 +361,8 @@ impl Reads for Applied {
             if !group_query::is_query(&query) {
                 return self.local.query(shard, &query);
             }
-            let replicator = &*self.replicator;
-            Ok(group_query::answer(self.local.shards.log_time(shard, replicator)?, replicator))
+            let backend = &*self.backend;
+            Ok(group_query::answer(self.local.shards.log_time(shard, backend)?, backend))
         };
         self.read(Some(shard), options.within, answer).await
     }
@@ -422,9 +422,9 @@ impl Reads for Applied {
 }
 
 impl Applied {
-    /// Creates a reader. `shards` must belong to the machine that `replicator` was opened with.
-    pub fn new(replicator: Arc<dyn Replicator>, shards: &Shards) -> Self {
-        Self { replicator, local: shards.kv(), joined: Joined::default() }
+    /// Creates a reader. `shards` must belong to the machine that `backend` was opened with.
+    pub fn new(backend: Arc<dyn Backend>, shards: &Shards) -> Self {
+        Self { backend, local: shards.kv(), joined: Joined::default() }
     }
 
     /// Returns the shards, once the namespace is as fresh as `options` requires.
@@ -457,10 +457,10 @@ impl Applied {
             let level = Consistency::Linearizable;
             match shard {
                 Some(shard) => {
-                    self.replicator.read_barrier(shard, level, within).await.map(drop)?
+                    self.backend.read_barrier(shard, level, within).await.map(drop)?
                 }
                 None => {
-                    Box::pin(self.barrier_all(level, self.replicator.now().checked_add(within)))
+                    Box::pin(self.barrier_all(level, self.backend.now().checked_add(within)))
                         .await?
                 }
             }
@@ -475,15 +475,15 @@ impl Applied {
         // Most reads name no revision, and need neither the clock nor the shard's revision.
         if at_least == 0 {
             if consistency == Consistency::Local {
-                self.joined.check(&*self.replicator, Some(shard))?;
+                self.joined.check(&*self.backend, Some(shard))?;
             } else {
-                self.replicator.read_barrier(shard, consistency, within).await?;
+                self.backend.read_barrier(shard, consistency, within).await?;
             }
             return Ok(());
         }
-        let deadline = self.replicator.now().checked_add(within);
+        let deadline = self.backend.now().checked_add(within);
         if consistency != Consistency::Local {
-            self.replicator.read_barrier(shard, consistency, within).await?;
+            self.backend.read_barrier(shard, consistency, within).await?;
         }
         self.reach(shard, at_least, deadline).await
     }
@@ -491,7 +491,7 @@ impl Applied {
     /// Keeps a loop of local reads from starving the other tasks of its thread, as a barrier does.
     async fn cooperate(&self, consistency: Consistency) {
         if consistency == Consistency::Local {
-            poll_fn(|context| self.replicator.poll_budget(context)).await;
+            poll_fn(|context| self.backend.poll_budget(context)).await;
         }
     }
 
@@ -509,8 +509,8 @@ impl Applied {
         // A linearizable barrier covers every acknowledged revision. Waiting longer would only help
         // a caller that guessed a future one.
         let left = self.left(deadline);
-        let replicator = &self.replicator;
-        replicator.read_barrier(shard, Consistency::Linearizable, left).await?;
+        let backend = &self.backend;
+        backend.read_barrier(shard, Consistency::Linearizable, left).await?;
         if !self.read(Some(shard), left, || self.local.has_reached(shard, at_least)).await? {
             let revision = self.local.revision(shard)?;
             return Err(KvReadError::NotReached { shard: shard.clone(), at_least, revision });
@@ -522,7 +522,7 @@ impl Applied {
     async fn refresh_all(&self, options: OrgReadOptions) -> Result<(), KvReadError> {
         let OrgReadOptions { consistency, at_least, within } = options;
         self.cooperate(consistency).await;
-        let deadline = self.replicator.now().checked_add(within);
+        let deadline = self.backend.now().checked_add(within);
         if consistency != Consistency::Local {
             self.barrier_all(consistency, deadline).await?;
         }
@@ -530,7 +530,7 @@ impl Applied {
             self.reach(shard, *revision, deadline).await?;
         }
         if consistency == Consistency::Local {
-            self.joined.check(&*self.replicator, None)?;
+            self.joined.check(&*self.backend, None)?;
         }
         Ok(())
     }
@@ -541,9 +541,9 @@ impl Applied {
         level: Consistency,
         deadline: Option<Instant>,
     ) -> Result<(), ReadError> {
-        for shards in self.replicator.shard_of_each_active_group().chunks(BARRIERS_MAX) {
+        for shards in self.backend.shard_of_each_active_group().chunks(BARRIERS_MAX) {
             let left = self.left(deadline);
-            let barrier = |shard| self.replicator.read_barrier(shard, level, left);
+            let barrier = |shard| self.backend.read_barrier(shard, level, left);
             all(shards.iter().map(barrier).collect()).await?;
         }
         Ok(())
@@ -551,7 +551,7 @@ impl Applied {
 
     /// Returns the time until `deadline`. `None` stands for a deadline that overflowed the clock.
     fn left(&self, deadline: Option<Instant>) -> Duration {
-        deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(self.replicator.now()))
+        deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(self.backend.now()))
     }
 }
 

@@ -86,7 +86,7 @@ impl Mover<'_> {
 
     /// Follows the references from the home group.
     pub(super) async fn find(&self) -> Result<Source, MoveError> {
-        let mut group = self.kv.session().replicator().group(&self.shard);
+        let mut group = self.kv.session().backend().group(&self.shard);
         for visit in 0..2 * self.status().groups.len() + EXTRA_VISITS {
             let Report { protocol, holding, .. } = self.report(group, Action::Inspect).await?;
             let Holding { role, bytes, .. } = match holding {
@@ -238,7 +238,7 @@ impl Mover<'_> {
     }
 
     fn status(&self) -> Status {
-        self.kv.session().replicator().status()
+        self.kv.session().backend().status()
     }
 
     fn refused(&self, to: GroupId, reason: String) -> MoveError {

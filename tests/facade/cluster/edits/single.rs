@@ -25,7 +25,7 @@ impl Data {
         let data = Self::empty(driver);
         let node = data.open::<Users>().await;
         add_users(&node, 3).await;
-        if closes { node.close().await } else { node.replicator().close().await }.unwrap();
+        if closes { node.close().await } else { node.backend().close().await }.unwrap();
         data
     }
 
@@ -269,7 +269,7 @@ async fn deadline_or_migration_of_another_build_is_reported_but_its_other_frames
             if migrates { data.open::<Timer<2>>().await } else { data.open::<Timer<1>>().await };
         tokio::time::sleep(MINUTE / 3).await;
         node.kv().put(&shard(), b"key", b"", PutOptions::default()).await.unwrap();
-        node.replicator().close().await.unwrap();
+        node.backend().close().await.unwrap();
         data.rebuild();
         assert_eq!(data.reapplies::<Timer<2>>().await, has_deadline || migrates);
     }
@@ -281,7 +281,7 @@ async fn type_can_go_once_it_has_no_values() {
         let data = Data::empty("raft");
         let node = data.builder::<Users>().register::<Timer<1>>().open().await.unwrap();
         add_users(&node, 3).await;
-        if closes { node.close().await } else { node.replicator().close().await }.unwrap();
+        if closes { node.close().await } else { node.backend().close().await }.unwrap();
         let refusal = data.refusal::<Timer<1>>().await;
         assert!(refusal.contains("no type `users`"), "{refusal}");
 
@@ -417,7 +417,7 @@ async fn new_version_reports_a_field_with_content_that_it_ignores_in_a_command()
         let (data, has_content) = (Data::empty("local"), mail.is_some());
         let node = data.open::<Users<Mail, Mail>>().await;
         node.state::<Users<Mail, Mail>>(&shard()).propose(Mail { mail }).await.unwrap();
-        node.replicator().close().await.unwrap();
+        node.backend().close().await.unwrap();
         assert_eq!(drops_fields(&data.open::<Users<Mail, Renamed, 2>>().await), has_content);
     }
 }
@@ -431,7 +431,7 @@ async fn renamed_field_of_a_command_is_refused_only_if_an_old_command_is_replaye
             node.checkpoint(MINUTE).await.unwrap();
         }
         node.state::<Users<Mail, Mail>>(&shard()).propose(Mail::default()).await.unwrap();
-        if closes { node.close().await } else { node.replicator().close().await }.unwrap();
+        if closes { node.close().await } else { node.backend().close().await }.unwrap();
         data.rebuild();
         let refusal = data.builder::<Users<Mail, Renamed, 2>>().open().await.err();
         let refusal = refusal.map(|it| it.to_string()).filter(|it| it.contains("ignore `mail`"));

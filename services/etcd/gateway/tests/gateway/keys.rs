@@ -65,7 +65,7 @@ async fn largest_value_survives_a_move_and_a_restart_and_the_watch_goes_on() {
     let (served, client) = Served::with(configure).await;
     let mut watch = client.watch(watch_all(0)).await;
     assert_eq!(client.put("large", value.clone()).await.unwrap(), 2);
-    let other = GroupId::new(1 - served.node.replicator().group(&default_space()).number());
+    let other = GroupId::new(1 - served.node.backend().group(&default_space()).number());
     served.node.moves().move_to(&default_space(), other, PATIENCE).await.unwrap();
     assert_eq!(client.put("large", "small").await.unwrap(), 3);
     assert_eq!(watch.drain().await.0.len(), 2);

@@ -75,7 +75,7 @@ impl Site {
             Nodes::Simulated(cluster) => cluster.restart(id).await.map_err(|it| it.to_string())?,
             Nodes::Real(config, node, _) => {
                 if let Some(node) = node.take() {
-                    node.replicator().close().await.unwrap();
+                    node.backend().close().await.unwrap();
                 }
                 let data = &config.node.data_dir;
                 if before.is_some_and(|(before, _)| before.to_string() != program.to_string()) {
@@ -102,7 +102,7 @@ impl Site {
         cluster.join().await.unwrap();
         let change =
             MemberChange::Add { node: id, address: "memory:1".into(), role: MemberRole::Learner };
-        let first = cluster.node(NodeId::new(1)).replicator();
+        let first = cluster.node(NodeId::new(1)).backend();
         first.change_members(change, MINUTE).await.unwrap();
         (id, self.until_ready(id).await)
     }

@@ -1,4 +1,4 @@
-//! The right that each method of a replicator needs.
+//! The right that each method of a backend needs.
 
 use std::future::ready;
 use std::io;
@@ -13,8 +13,8 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
     DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, Handler, Health, HistoryId,
-    MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Replicator,
-    ReplicatorExt as _, Resource, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Backend,
+    BackendExt as _, Resource, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 use quorate_shard::access::{Caller, Right};
 use quorate_shard::kv::{KvReadError, ReadOptions};
@@ -40,19 +40,19 @@ struct Wait {
     bytes: usize,
 }
 
-/// The replicator of one principal. The state machine checks its writes when it applies them.
+/// The backend of one principal. The state machine checks its writes when it applies them.
 #[derive(Debug)]
-pub(crate) struct AuthorizedReplicator {
+pub(crate) struct AuthorizedBackend {
     caller: Caller,
     rights: Arc<Rights>,
 }
 
-impl AuthorizedReplicator {
+impl AuthorizedBackend {
     pub(super) fn new(caller: Caller, rights: Arc<Rights>) -> Self {
         Self { caller, rights }
     }
 
-    /// Like [`propose`](Replicator::propose), without allocating another future.
+    /// Like [`propose`](Backend::propose), without allocating another future.
     pub(crate) fn submit(
         &self,
         frame: Frame,
@@ -178,7 +178,7 @@ impl AuthorizedReplicator {
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
-impl Replicator for AuthorizedReplicator {
+impl Backend for AuthorizedBackend {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         self.submit(frame, within).await
     }
@@ -304,7 +304,7 @@ impl Replicator for AuthorizedReplicator {
         self.caller.signer()
     }
 
-    fn unprivileged(&self) -> Option<Arc<dyn Replicator>> {
+    fn unprivileged(&self) -> Option<Arc<dyn Backend>> {
         None
     }
 

@@ -37,9 +37,9 @@ use crate::{
 ///
 /// **Wrappers** must forward every method, also those with a default.
 ///
-/// [`ReplicatorExt`] adds default timeouts and streams to every driver.
+/// [`BackendExt`] adds default timeouts and streams to every driver.
 #[async_trait]
-pub trait Replicator: fmt::Debug + Send + Sync + 'static {
+pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// Proposes one frame and waits until it is decided and applied on this node.
     ///
     /// # Errors
@@ -229,7 +229,7 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     /// A dropped future leaves it unknown which groups make a checkpoint.
     async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
         let _ = within;
-        let reason = "this replicator makes no checkpoints on request; ask a node that stores them";
+        let reason = "this backend makes no checkpoints on request; ask a node that stores them";
         Err(AdminError::Refused { reason: reason.into() })
     }
 
@@ -293,7 +293,7 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 
     /// If this handle proposes with the privileges of the embedding program, returns the handle
     /// that does not. A server uses that one for the requests of its clients.
-    fn unprivileged(&self) -> Option<Arc<dyn Replicator>> {
+    fn unprivileged(&self) -> Option<Arc<dyn Backend>> {
         None
     }
 
@@ -420,8 +420,8 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 /// Candidate names per group when searching for a shard of each. Enough for `GROUPS_MAX` groups.
 const NAMES_TRIED: usize = 64;
 
-/// Convenience methods, implemented for every [`Replicator`].
-pub trait ReplicatorExt: Replicator {
+/// Convenience methods, implemented for every [`Backend`].
+pub trait BackendExt: Backend {
     /// Returns one shard key per group, in no particular order.
     ///
     /// Use them for operations that must run once per group. The shards need not contain data.
@@ -482,7 +482,7 @@ pub trait ReplicatorExt: Replicator {
         }
     }
 
-    /// Calls [`subscribe`](Replicator::subscribe) with a closure as the handler.
+    /// Calls [`subscribe`](Backend::subscribe) with a closure as the handler.
     ///
     /// The closure gets frames and the cursor after them, as [`Handler::handle_with_cursor`] does,
     /// so the list of frames may be empty. The closure runs in a task of the runtime, and should
@@ -490,11 +490,11 @@ pub trait ReplicatorExt: Replicator {
     ///
     /// # Errors
     ///
-    /// As [`Replicator::subscribe`].
+    /// As [`Backend::subscribe`].
     ///
     /// # Cancel safety
     ///
-    /// As [`Replicator::subscribe`].
+    /// As [`Backend::subscribe`].
     fn subscribe_fn(
         &self,
         scope: Scope,
@@ -517,11 +517,11 @@ pub trait ReplicatorExt: Replicator {
     ///
     /// # Errors
     ///
-    /// As [`Replicator::subscribe`].
+    /// As [`Backend::subscribe`].
     ///
     /// # Cancel safety
     ///
-    /// As [`Replicator::subscribe`].
+    /// As [`Backend::subscribe`].
     fn accepted(
         &self,
         scope: Scope,
@@ -531,4 +531,4 @@ pub trait ReplicatorExt: Replicator {
     }
 }
 
-impl<R: Replicator + ?Sized> ReplicatorExt for R {}
+impl<R: Backend + ?Sized> BackendExt for R {}
