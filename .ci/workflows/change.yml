@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
-      - run: rustup default 1.95 && rustup component add clippy rustfmt
+      - run: rustup default 1.100 && rustup component add clippy rustfmt
       - run: sudo apt-get update && sudo apt-get install -y strace valgrind prometheus
       - run: .ci/run
 
@@ -30,6 +30,6 @@ jobs:
     continue-on-error: true
     steps:
       - uses: actions/checkout@v5
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: cargo run --locked --example replicate
       - run: cargo test --locked --workspace --no-fail-fast

@@ -18,7 +18,7 @@ jobs:
         with:
           # The rolling upgrades build the previous release.
           fetch-depth: 0
-      - run: rustup default 1.95 && rustup component add clippy rustfmt
+      - run: rustup default 1.100 && rustup component add clippy rustfmt
       - run: rustup target add aarch64-apple-darwin
       - run: sudo apt-get update && sudo apt-get install -y strace valgrind prometheus
       - run: .ci/long

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: deploy/archive
       - name: The tag is the version of the program
         run: ls target/archive/quorate-"${GITHUB_REF_NAME#v}"-*.tar.gz
