@@ -515,7 +515,7 @@ impl Handler for FrameSender {
         self.wanted == Wanted::WithReplies
     }
 
-    fn omits_voids(&self) -> bool {
+    fn needs_void_marks(&self) -> bool {
         self.wanted == Wanted::WithoutVoids
     }
 

@@ -44,7 +44,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 struct Wanted {
     scope: Scope,
     replies: bool,
-    omits_voids: bool,
+    needs_void_marks: bool,
 }
 
 /// Starts a subscription, which then runs in its own task. `group` is the only group of `scope`,
@@ -57,7 +57,7 @@ pub(crate) async fn subscribe(
     handler: Arc<dyn Handler>,
 ) -> Result<Subscription, SubscribeError> {
     let wanted =
-        Wanted { scope, replies: handler.wants_replies(), omits_voids: handler.omits_voids() };
+        Wanted { scope, replies: handler.wants_replies(), needs_void_marks: handler.needs_void_marks() };
     let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
     let mut first = loop {
         let link = links.current(deadline).await.map_err(|no_link| match no_link {
@@ -239,7 +239,7 @@ impl FrameReceiver {
     ) -> Result<Result<Self, SubscribeError>, String> {
         let (scope, from) = (wanted.scope.clone(), from.clone());
         let request = match wanted.replies {
-            _ if wanted.omits_voids => Request::SubscribeWithoutVoids { scope, from },
+            _ if wanted.needs_void_marks => Request::SubscribeWithoutVoids { scope, from },
             true => Request::SubscribeWithReplies { scope, from },
             false => Request::Subscribe { scope, from },
         };

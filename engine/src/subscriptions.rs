@@ -37,7 +37,7 @@ const FETCH_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 struct Subscriber {
     scope: Scope,
-    omits_voids: bool,
+    needs_void_marks: bool,
     /// The index and slot up to which frames have been delivered.
     cursor: (Index, u32),
     state: State,
@@ -102,11 +102,11 @@ impl Subscriptions {
     /// Adds a subscription, unless the frames after `from` are unavailable.
     pub(crate) fn add(
         &mut self,
-        (scope, omits_voids): (Scope, bool),
+        (scope, needs_void_marks): (Scope, bool),
         from: &Cursor,
         retained: &Retained<'_>,
     ) -> Result<SubscriptionId, SubscribeError> {
-        let cursor = retained.start(from, omits_voids)?;
+        let cursor = retained.start(from, needs_void_marks)?;
         let id = SubscriptionId(self.next);
         self.next += 1;
         let is_advanced = match from.position(self.group) {
@@ -114,7 +114,7 @@ impl Subscriptions {
             None => cursor.0 > 0 && !from.is_from_now(),
         };
         let state = if is_advanced { State::Advanced } else { State::Ready };
-        self.subscribers.insert(id, Subscriber { scope, omits_voids, cursor, state });
+        self.subscribers.insert(id, Subscriber { scope, needs_void_marks, cursor, state });
         Ok(id)
     }
 
@@ -318,7 +318,7 @@ impl Subscriber {
             let wanted = batch.iter().filter(|accepted| {
                 (index, accepted.position.slot) > before
                     && self.scope.holds(group, &accepted.frame.shard)
-                    && !(self.omits_voids && is_void(omitted, accepted.position.slot))
+                    && !is_void(omitted, accepted.position.slot)
             });
             frames.extend(wanted.cloned());
             self.cursor = (index, u32::MAX);

@@ -45,7 +45,8 @@ struct Stalled {
 
 #[async_trait]
 impl Handler for Stalled {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         drop(self.may.acquire().await.unwrap());
         let mut last = self.last.lock().unwrap();
         for Accepted { frame, .. } in batch {

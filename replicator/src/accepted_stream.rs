@@ -13,7 +13,7 @@ use crate::{
     Accepted, Cursor, Handler, HandlerError, SubscribeError, Subscription, SubscriptionEnd,
 };
 
-/// Accepted frames in order; made by [`accepted`](crate::BackendExt::accepted).
+/// Accepted frames in order; made by [`accepted`](crate::ReplicatorExt::accepted).
 pub struct AcceptedStream {
     handover: Arc<Handover>,
     subscription: Subscription,
@@ -110,7 +110,8 @@ struct StreamHandler(Arc<Handover>);
 
 #[async_trait]
 impl Handler for StreamHandler {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[crate::Bytes]>, _: &crate::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         {
             let mut state = self.0.lock();
             state.batch.extend(batch.iter().cloned());

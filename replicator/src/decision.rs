@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::frozen_text::FrozenText;
-use crate::{ErrorKind, Position, Proof, into_error};
+use crate::{Error, ErrorKind, Position, Proof, into_error};
 
 /// The outcome of a proposed frame.
 ///
@@ -12,14 +12,14 @@ use crate::{ErrorKind, Position, Proof, into_error};
 /// `Undecided` only describe this node's knowledge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_enums, reason = "callers must handle all four outcomes")]
+#[must_use = "the frame may have been rejected, or have timed out"]
 pub enum Decision {
-    /// Committed, and applied on the answering node in log order.
+    /// The frame is durable, is applied on the answering node, and reaches the subscribers.
     Accept(Commit),
-    /// The rejection is committed: this id with this payload was not applied and never will be.
+    /// The frame was not applied and never will be. No subscriber gets it.
     Reject(Rejection),
-    /// The deadline passed and the outcome is unknown. Call
-    /// [`decision`](crate::Backend::decision), or propose the same frame again: it is applied at
-    /// most once.
+    /// The deadline passed and the outcome is unknown. Propose the same frame again: it is applied
+    /// at most once.
     Timeout,
     /// In flight, or never seen. Only [`decision`](crate::Backend::decision) returns this.
     Undecided,
@@ -31,6 +31,22 @@ impl Decision {
         match self {
             Self::Accept(commit) => Some(commit),
             Self::Reject(_) | Self::Timeout | Self::Undecided => None,
+        }
+    }
+
+    /// Returns the commit, for a caller that treats every other decision as an error.
+    ///
+    /// # Errors
+    ///
+    /// The [`Rejection`], or an error of kind [`ErrorKind::OutcomeUnknown`].
+    pub fn into_result(self) -> Result<Commit, Error> {
+        match self {
+            Self::Accept(commit) => Ok(commit),
+            Self::Reject(rejection) => Err(rejection.into()),
+            Self::Timeout | Self::Undecided => Err(Error::new(
+                ErrorKind::OutcomeUnknown,
+                "not decided within the deadline; pass the same proposal again to learn the outcome",
+            )),
         }
     }
 }
@@ -61,7 +77,7 @@ impl PartialEq for Commit {
 
 impl Eq for Commit {}
 
-/// The state machine's reply to an accepted frame, including refusals such as a failed compare.
+/// The state machine's reply to a frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_enums, reason = "a reply is either retained or not")]
 pub enum Reply {
@@ -116,6 +132,21 @@ pub enum Rejection {
         /// if the session has since evicted it to stay within its limit.
         reason: String,
     },
+    /// The built-in store has refused the operation, for example because it is full, or because a
+    /// compare has failed.
+    ///
+    /// A session derives this from the [reply](crate::Backend::refusal). It is never stored or
+    /// sent, and cannot be serialised.
+    #[error("{reason}")]
+    #[serde(skip)]
+    NotApplied {
+        /// What the refusal means for the caller.
+        kind: ErrorKind,
+        /// The cause, and what to do.
+        reason: String,
+        /// The position in the log, and the reply with the details.
+        commit: Box<Commit>,
+    },
 }
 
 impl Rejection {
@@ -124,6 +155,7 @@ impl Rejection {
         match self {
             Self::IdReused => ErrorKind::Invalid,
             Self::Expired => ErrorKind::Unavailable,
+            Self::NotApplied { kind, .. } => *kind,
             Self::Refused { reason } => match FrozenText::parse(reason) {
                 Some(FrozenText::Moved(_)) => ErrorKind::Unavailable,
                 _ => ErrorKind::Invalid.unless_denial(reason),

@@ -49,11 +49,12 @@ pub enum ProposeError {
         /// The limit that was reached.
         limit: u64,
     },
-    /// The disk is too full for new frames. Voting, reads and compaction continue.
+    /// The node has no space for new frames. Voting, reads and compaction continue.
     #[error(
-        "the disk of this node is full, or it has too many open files; if this lasts, enlarge the \
-         volume, delete keys or files outside the data directory, or raise the limit, as its \
-         status says, and the node recovers by itself"
+        "the disk or the memory of this node is full, or it has too many open files; if this \
+         lasts, enlarge the volume, delete keys or files outside the data directory, `release` the \
+         frames of `Stateless`, or raise the limit, as its status says, and the node recovers by \
+         itself"
     )]
     StorageFull,
     /// The payload, or the list of frames, is larger than allowed.
@@ -343,13 +344,14 @@ into_error!(AdminError);
 #[non_exhaustive]
 pub enum SubscribeError {
     /// Frames after the cursor are no longer in the log. Read the state of `snapshot`, then
-    /// subscribe after it.
+    /// subscribe after it. With [`Stateless`](crate::Stateless), the program has released the
+    /// frames, so load the copy that it saved before.
     #[error("frames before {oldest} are no longer in the log; {}", snapshot_text(.snapshot))]
     Compacted {
         /// The oldest frame that can still be read.
         oldest: Position,
         /// The newest checkpoint, which can be read as pinned state; `None` if the node keeps no
-        /// checkpoints.
+        /// checkpoints, or no state.
         snapshot: Option<Position>,
     },
     /// The cursor names a position that the group has not reached.
@@ -427,7 +429,8 @@ impl From<ReadError> for SubscribeError {
 fn snapshot_text(snapshot: &Option<Position>) -> String {
     snapshot.map_or_else(
         || {
-            "this node keeps no checkpoints, so read its current state and subscribe from now"
+            "no checkpoint replaces them, so load a newer copy of the handler's store and \
+             subscribe at its cursor, or rebuild that store from the node's keys, if it has any"
                 .into()
         },
         |snapshot| format!("read the state pinned at {snapshot} and subscribe after it"),

@@ -1,8 +1,8 @@
-//! The contract of quorate: propose a [`Frame`], get a [`Decision`], subscribe to accepted frames.
+//! The contract of quorate: propose a payload, get a [`Decision`], subscribe to accepted frames.
 //!
 //! ```text
 //!            propose / read / subscribe                     messages, bulk
-//!   client ------------------------------> Backend <--------------------> Transport
+//!   client ------------------------------> Replicator <--------------------> Transport
 //!                                              |
 //!                                              v  every accepted frame, once, in order
 //!                                        StateMachine, Handler
@@ -10,6 +10,9 @@
 //!
 //! A *frame* is one proposed mutation of a *shard*, the state of one namespace. Each shard belongs
 //! to one consensus *group*, which orders its frames. A *driver* implements consensus.
+//!
+//! Applications call [`Replicator`], and administrators [`Admin`]. A driver provides a [`Backend`],
+//! and a [`Session`] numbers the frames for it.
 //!
 //! This crate contains traits and plain types. It depends on no other quorate crate and on no
 //! runtime. A transport or a state machine needs only this crate; a driver also needs
@@ -19,11 +22,12 @@
 //!
 //! 1. **One order.** All nodes apply the same accepted frames of a group, ordered by [`Position`].
 //! 2. **Accept means applied.** A node returns [`Decision::Accept`] only after the frame is
-//!    committed, persisted as its [`Durability`] requires, and applied on that node.
+//!    committed, persisted as its [`Durability`] requires, and applied on that node. What the
+//!    built-in store refuses is [`Decision::Reject`], and reaches no subscriber.
 //! 3. **Exactly once.** A frame is applied at most once per [`FrameId`], across retries, restarts
 //!    and snapshots.
-//! 4. **Unknown outcomes are explicit.** [`Decision::Timeout`] means "unknown". To resolve it, call
-//!    [`Backend::decision`] or propose the same frame again.
+//! 4. **Unknown outcomes are explicit.** [`Decision::Timeout`] means "unknown". To resolve it, pass
+//!    the same [`Proposal`] again.
 //! 5. **Bounded.** Every queue has a limit in [`limits`] or in the driver's configuration, and
 //!    reaching the limit produces a typed result.
 
@@ -42,6 +46,7 @@ pub mod msgpack;
 pub mod own_disk;
 
 mod accepted_stream;
+mod admin;
 mod backoff;
 mod backup;
 mod calendar_time;
@@ -73,6 +78,7 @@ mod position;
 mod problem;
 mod proof;
 mod backend;
+mod replicator;
 mod router;
 mod session;
 mod shard_key;
@@ -87,6 +93,7 @@ mod voting;
 pub use bytes::Bytes;
 
 pub use accepted_stream::AcceptedStream;
+pub use admin::Admin;
 #[doc(hidden)]
 pub use backoff::Backoff;
 pub use backup::{
@@ -132,7 +139,8 @@ pub use problem::Problem;
 pub use proof::Proof;
 pub use backend::{Backend, BackendExt};
 pub use router::{Route, Router, routed_barrier};
-pub use session::{Attempt, Session, SessionCloseError, SessionError};
+pub use replicator::{Replicator, ReplicatorExt};
+pub use session::{Attempt, Proposal, Session, SessionCloseError, SessionError};
 pub use shard_key::{NameError, ShardKey};
 pub use signing::Signer;
 pub use stateless::Stateless;

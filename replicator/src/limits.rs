@@ -3,6 +3,15 @@
 //! These limits must be equal on all nodes, or bound the cost of untrusted input. Limits that an
 //! operator can change are in the configuration.
 
+use std::time::Duration;
+
+/// The timeout of every call that names none. It is long enough for the election of a leader.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum bytes of frames that one group [keeps](crate::Stateless) on a node whose durability is
+/// `memory`. The node then refuses writes until the program releases frames.
+pub const KEPT_IN_MEMORY_BYTES_MAX: u64 = 256 << 20;
+
 /// Largest payload of one frame, in bytes, unless the cluster's genesis says otherwise.
 ///
 /// One frame has to fit into one batch, and one batch into one message.

@@ -188,6 +188,16 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
         None
     }
 
+    /// Returns whether the host keeps every accepted frame until the program
+    /// [releases](crate::Admin::release) it, as it does for [`Stateless`](crate::Stateless).
+    ///
+    /// The result must be the same on all nodes, and must never change back to `false`. The machine
+    /// also gets the frames that carry releases, in the organisation `quorate`, and must answer
+    /// them. A database cannot keep frames.
+    fn keeps_frames(&self) -> bool {
+        false
+    }
+
     /// Returns the router that this machine shares with its siblings, if its namespaces can move
     /// between groups. The default returns `None`: every frame belongs to its home group.
     fn router(&self) -> Option<Arc<dyn Router>> {
@@ -382,10 +392,11 @@ impl Outcomes {
         self.replies.push(reply.into());
     }
 
-    /// Marks the frame that was answered last as *void*: the application has not seen it, because
-    /// the machine has refused it, or has recognised it as a repeat. This is not hashed.
+    /// Marks the frame that was answered last as *void*: the machine has refused it, or has
+    /// recognised it as a repeat. No subscriber gets a void frame. The mark is not hashed.
     pub fn void(&mut self) {
-        self.voids.extend(self.replies.len().checked_sub(1));
+        let last = self.replies.len().checked_sub(1);
+        self.voids.extend(last.filter(|last| self.voids.last() != Some(last)));
     }
 
     /// For hosts: the indexes of the replies whose frames are [void](Self::void).

@@ -36,7 +36,7 @@ impl Moved {
     pub fn from_rejection(rejection: &Rejection) -> Option<Self> {
         match rejection {
             Rejection::Refused { reason } => Self::from_reason(reason),
-            Rejection::IdReused | Rejection::Expired => None,
+            Rejection::IdReused | Rejection::Expired | Rejection::NotApplied { .. } => None,
         }
     }
 }

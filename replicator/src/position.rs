@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{GroupId, ShardKey};
+use crate::{Error, ErrorKind, GroupId, ShardKey};
 
 /// The unique position of an accepted frame in the order of its group.
 ///
@@ -143,6 +144,25 @@ impl fmt::Display for Cursor {
                 write!(f, "after {}", seen.join(", "))
             }
         }
+    }
+}
+
+/// Reads the form in which a cursor is displayed, such as `after g0/1/42.0, g1/1/7.3`. The word
+/// `after` may be missing.
+impl FromStr for Cursor {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let positions = match text.trim() {
+            "now" => return Ok(Self::now()),
+            "beginning" => return Ok(Self::beginning()),
+            text => text.strip_prefix("after ").unwrap_or(text).split(','),
+        };
+        let positions: Option<Vec<_>> = positions.map(|it| Position::from_text(it.trim())).collect();
+        positions.map(Self::after).ok_or_else(|| {
+            let expected = "one position for each group, as in `after g0/1/42.0, g1/1/7.3`";
+            Error::new(ErrorKind::Invalid, format!("{text:?} is no cursor; expected {expected}"))
+        })
     }
 }
 

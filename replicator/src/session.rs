@@ -3,9 +3,11 @@
 mod attempt;
 mod error;
 mod pool;
+mod proposal;
 mod sequence;
 mod window;
 
+use crate::ErrorKind;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -14,14 +16,22 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 pub use self::attempt::Attempt;
-use self::attempt::{Proposal, Ticket, lock};
+use self::attempt::{Try, Ticket, lock};
 pub use self::error::{SessionCloseError, SessionError};
 use self::pool::{Pool, PooledSession};
+pub use self::proposal::Proposal;
 use crate::join::join_unordered;
 use crate::{
     Commit, Decision, Frame, GroupId, LogTime, Moved, ProposeError, Rejection, Backend,
     SessionId, ShardKey, Signer, planted,
 };
+
+/// The shortest try after the first, so that a backend cannot make a call spin.
+const TRY_MIN: Duration = Duration::from_millis(100);
+
+/// Nodes add the name of the principal to a payload, which then differs from that of another.
+const OTHER_PRINCIPAL: &str = "its id was first used by another principal, or with another payload; \
+                               repeat it through the node or client that first got it";
 
 /// Proposes payloads and numbers them, so that each is applied at most once.
 ///
@@ -79,6 +89,7 @@ impl Session {
     ///
     /// # Errors
     ///
+    /// [`SessionError::Rejected`] includes what the built-in store refuses.
     /// [`SessionError::Unknown`] holds the attempt, which can be [resumed](Self::resume).
     ///
     /// # Cancel safety
@@ -131,53 +142,28 @@ impl Session {
         mut attempt: Attempt,
         within: Duration,
     ) -> Result<Commit, SessionError> {
-        let now = self.backend.now();
-        let deadline = deadline_after(now, within);
-        let mut started_at = Some(now);
-        loop {
-            let error = match self.submit(&mut attempt, started_at.take(), deadline).await {
-                Ok(Decision::Accept(commit)) => return Ok(commit),
-                Ok(Decision::Reject(Rejection::IdReused))
-                    if let Some(earlier) = attempt.earlier_payloads.pop() =>
-                {
-                    attempt.frame.payload = earlier;
-                    continue;
-                }
-                Ok(Decision::Reject(rejection)) => match redirection(&attempt.frame, &rejection) {
-                    Some(group) => {
-                        attempt.ticket.redirect(attempt.frame.id, &attempt.frame.shard, group);
-                        if self.backend.now() < deadline {
-                            continue;
-                        }
-                        // Not a rejection: a clone of the attempt may go on.
-                        return Err(SessionError::timed_out(attempt, self.backend.health()));
-                    }
-                    None => return Err(SessionError::Rejected(rejection)),
-                },
-                Ok(Decision::Timeout | Decision::Undecided) => {
-                    planted!(UnknownFollowsMove, {
-                        let (mut shard, id) = (attempt.frame.shard.clone(), attempt.frame.id);
-                        shard.clear_address();
-                        let level = crate::Consistency::Local;
-                        if let Ok(at) = self.backend.read_barrier(&shard, level, within).await
-                            && at.group != self.backend.group(&attempt.frame.shard)
-                        {
-                            attempt.ticket.redirect(id, &shard, at.group);
-                        }
-                    });
-                    return Err(SessionError::timed_out(attempt, self.backend.health()));
-                }
-                Err(ProposeError::SessionEnded) if self.backend.now() < deadline => {
-                    match attempt.ticket.renew(attempt.frame.id) {
-                        Ok(true) => continue,
-                        Ok(false) => ProposeError::SessionEnded,
-                        Err(error) => signing_error(error),
-                    }
-                }
-                Err(error) => error,
-            };
-            return Err(SessionError::failed(attempt, error));
-        }
+        let decision = self.run(&mut attempt, within).await?;
+        let decision = self.judge(&attempt.frame, decision)?;
+        self.expect_commit(attempt, decision)
+    }
+
+    /// Like [`resume`](Self::resume), for a caller that decodes the reply itself. It also returns
+    /// the commit of an operation that the state machine has [refused](Backend::refusal).
+    ///
+    /// # Errors
+    ///
+    /// As [`resume`](Self::resume).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`resume`](Self::resume).
+    pub async fn commit(
+        &self,
+        mut attempt: Attempt,
+        within: Duration,
+    ) -> Result<Commit, SessionError> {
+        let decision = self.run(&mut attempt, within).await?;
+        self.expect_commit(attempt, decision)
     }
 
     /// Like [`resume`](Self::resume), but returns a rejection and a timeout as a [`Decision`].
@@ -197,11 +183,98 @@ impl Session {
         attempt: &Attempt,
         within: Duration,
     ) -> Result<Decision, SessionError> {
-        match self.resume(attempt.clone(), within).await {
-            Ok(commit) => Ok(Decision::Accept(commit)),
-            Err(SessionError::Rejected(rejection)) => Ok(Decision::Reject(rejection)),
-            Err(SessionError::Unknown { error: None, .. }) => Ok(Decision::Timeout),
-            Err(error) => Err(error),
+        self.decide_owned(attempt.clone(), within).await
+    }
+
+    async fn decide_owned(
+        &self,
+        mut attempt: Attempt,
+        within: Duration,
+    ) -> Result<Decision, SessionError> {
+        let decision = self.run(&mut attempt, within).await?;
+        self.judge(&attempt.frame, decision)
+    }
+
+    /// Turns the acceptance of a frame into a rejection if the state machine has refused it.
+    fn judge(&self, frame: &Frame, decision: Decision) -> Result<Decision, SessionError> {
+        let Decision::Accept(commit) = decision else { return Ok(decision) };
+        match self.backend.refusal(frame, &commit.reply) {
+            None => Ok(Decision::Accept(commit)),
+            Some((ErrorKind::ReplyLost, _)) => {
+                Err(SessionError::ReplyLost { position: commit.position })
+            }
+            Some((kind, reason)) => {
+                Ok(Decision::Reject(Rejection::NotApplied { kind, reason, commit: commit.into() }))
+            }
+        }
+    }
+
+    fn expect_commit(&self, attempt: Attempt, decision: Decision) -> Result<Commit, SessionError> {
+        match decision {
+            Decision::Accept(commit) => Ok(commit),
+            Decision::Reject(rejection) => Err(SessionError::Rejected(rejection)),
+            Decision::Timeout | Decision::Undecided => {
+                Err(SessionError::timed_out(attempt, self.backend.health()))
+            }
+        }
+    }
+
+    /// Proposes the frame until it has a final decision, or the time is up.
+    async fn run(&self, attempt: &mut Attempt, within: Duration) -> Result<Decision, SessionError> {
+        let now = self.backend.now();
+        let deadline = deadline_after(now, within);
+        let mut span = self.backend.first_try(within);
+        let (mut until, mut started_at) = (deadline.min(deadline_after(now, span)), Some(now));
+        loop {
+            let error = match self.submit(attempt, started_at.take(), until).await {
+                Ok(Decision::Reject(Rejection::IdReused)) => match attempt.earlier_payloads.pop() {
+                    Some(earlier) => {
+                        attempt.frame.payload = earlier;
+                        continue;
+                    }
+                    // No other frame has this id, so an earlier try may have been accepted.
+                    None => ProposeError::Invalid { reason: OTHER_PRINCIPAL.into() },
+                },
+                Ok(Decision::Reject(rejection)) => match redirection(&attempt.frame, &rejection) {
+                    Some(group) => {
+                        attempt.ticket.redirect(attempt.frame.id, &attempt.frame.shard, group);
+                        if self.backend.now() < deadline {
+                            continue;
+                        }
+                        // Not a rejection: a clone of the attempt may go on.
+                        return Ok(Decision::Timeout);
+                    }
+                    None => return Ok(Decision::Reject(rejection)),
+                },
+                Ok(Decision::Timeout | Decision::Undecided) if until < deadline => {
+                    span = span.saturating_mul(2).max(TRY_MIN);
+                    until = deadline.min(deadline_after(until, span));
+                    continue;
+                }
+                Ok(Decision::Timeout | Decision::Undecided) => {
+                    planted!(UnknownFollowsMove, {
+                        let (mut shard, id) = (attempt.frame.shard.clone(), attempt.frame.id);
+                        shard.clear_address();
+                        let level = crate::Consistency::Local;
+                        if let Ok(at) = self.backend.read_barrier(&shard, level, within).await
+                            && at.group != self.backend.group(&attempt.frame.shard)
+                        {
+                            attempt.ticket.redirect(id, &shard, at.group);
+                        }
+                    });
+                    return Ok(Decision::Timeout);
+                }
+                Ok(accept) => return Ok(accept),
+                Err(ProposeError::SessionEnded) if self.backend.now() < deadline => {
+                    match attempt.ticket.renew(attempt.frame.id) {
+                        Ok(true) => continue,
+                        Ok(false) => ProposeError::SessionEnded,
+                        Err(error) => signing_error(error),
+                    }
+                }
+                Err(error) => error,
+            };
+            return Err(SessionError::failed(attempt.clone(), error));
         }
     }
 
@@ -213,32 +286,30 @@ impl Session {
         now: Option<Instant>,
         deadline: Instant,
     ) -> Result<Decision, ProposeError> {
-        let Attempt { frame, ticket, earlier_payloads, .. } = attempt;
-        let proposal = Proposal::begin(ticket);
-        proposal.address(frame);
-        if proposal.start.needs_opening {
-            let opened = self.open(frame, &proposal, deadline).await;
+        let Attempt { frame, ticket, .. } = attempt;
+        let this_try = Try::begin(ticket);
+        this_try.address(frame);
+        if this_try.start.needs_opening {
+            let opened = self.open(frame, &this_try, deadline).await;
             if opened != Ok(true) {
-                proposal.end(false);
+                this_try.end(false);
                 return opened.map(|_| Decision::Timeout);
             }
         }
-        if let Err(error) = sign(proposal.signer.as_deref(), std::slice::from_mut(frame)) {
-            proposal.end(false);
+        if let Err(error) = sign(this_try.signer.as_deref(), std::slice::from_mut(frame)) {
+            this_try.end(false);
             return Err(error);
         }
         // Opening and signing take time.
-        let now = now.filter(|_| !proposal.start.needs_opening && proposal.signer.is_none());
+        let now = now.filter(|_| !this_try.start.needs_opening && this_try.signer.is_none());
         let left = deadline.saturating_duration_since(now.unwrap_or_else(|| self.backend.now()));
         let outcome = self.backend.propose(frame.clone(), left).await;
         match &outcome {
-            Ok(Decision::Reject(why)) if redirection(frame, why).is_some() => proposal.end(false),
-            Ok(Decision::Reject(Rejection::IdReused)) if !earlier_payloads.is_empty() => {
-                proposal.end(true);
-            }
-            Ok(Decision::Accept(_) | Decision::Reject(_)) => proposal.end_decided(),
-            Ok(Decision::Timeout | Decision::Undecided) => proposal.end(true),
-            Err(error) => proposal.end(error.may_commit()),
+            Ok(Decision::Reject(why)) if redirection(frame, why).is_some() => this_try.end(false),
+            Ok(Decision::Reject(Rejection::IdReused)) => this_try.end(true),
+            Ok(Decision::Accept(_) | Decision::Reject(_)) => this_try.end_decided(),
+            Ok(Decision::Timeout | Decision::Undecided) => this_try.end(true),
+            Err(error) => this_try.end(error.may_commit()),
         }
         outcome
     }
@@ -272,11 +343,11 @@ impl Session {
     async fn open(
         &self,
         frame: &Frame,
-        proposal: &Proposal<'_>,
+        this_try: &Try<'_>,
         deadline: Instant,
     ) -> Result<bool, ProposeError> {
-        let (pool, group) = (&*proposal.ticket.pool, proposal.group);
-        let signer = proposal.signer.as_deref();
+        let (pool, group) = (&*this_try.ticket.pool, this_try.group);
+        let signer = this_try.signer.as_deref();
         loop {
             let open = match signer {
                 Some(signer) => {

@@ -8,13 +8,34 @@ use crate::{
 
 /// A state machine that accepts frames of any bytes, and leaves them to the subscribers.
 ///
-/// The node then keeps only its log, and every reply is empty.
+/// **The nodes keep every accepted frame until the program [releases](crate::Admin::release) it.** A
+/// subscriber therefore gets all frames after its cursor, also after a stall or a long outage, on a
+/// new node, and after a driver switch. Backups have the frames, too. Every reply is empty.
 ///
-/// **The handler's store is the lasting copy.** A node trims its log as `[retain]` says, without
-/// waiting for subscribers. No backup restores the frames, and a driver switch drops them. A new
-/// node, or one that was down for long, lacks the frames that the others have trimmed. Its
-/// subscriber gets [`Compacted`](crate::SubscribeError::Compacted), and needs a copy of another
-/// subscriber's store.
+/// Without releases, the frames fill the disk. The node then refuses writes, and still accepts a
+/// release. With durability `memory`, it does so at a
+/// [limit](crate::limits::KEPT_IN_MEMORY_BYTES_MAX).
+///
+/// ```
+/// use quorate::{Config, Cursor, Node, Proposal, ReplicatorExt as _, Scope, ShardKey, Stateless};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), quorate::Error> {
+/// let node = Node::open_with(Config::in_memory(), Stateless).await?;
+/// let replicator = node.replicator();
+/// let login = Proposal::new(&ShardKey::new("acme", "audit")?, "Ada has logged in");
+/// let commit = replicator.propose(&login).await?.into_result()?;
+///
+/// let view = replicator.subscribe_fn(Scope::All, Cursor::beginning(), |_frames, _cursor| {
+///     // Apply the frames to your store, and save the cursor in the same transaction.
+///     Ok(())
+/// }).await?;
+/// view.wait_handled(commit.position).await?;
+///
+/// // Now and then: copy the store to where new nodes can get it, and release that copy's cursor.
+/// replicator.release(&view.cursor()).await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stateless;
 
@@ -40,6 +61,10 @@ impl StateMachine for Stateless {
 
     fn sibling(&mut self, _: GroupId) -> Option<Box<dyn StateMachine>> {
         Some(Box::new(Self))
+    }
+
+    fn keeps_frames(&self) -> bool {
+        true
     }
 
     fn may_block(&self) -> bool {

@@ -149,8 +149,8 @@ impl Handler for AuthorizedHandler {
         self.inner.wants_replies()
     }
 
-    fn omits_voids(&self) -> bool {
-        self.inner.omits_voids()
+    fn needs_void_marks(&self) -> bool {
+        self.inner.needs_void_marks()
     }
 
     async fn handle_with_replies(

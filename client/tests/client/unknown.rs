@@ -328,7 +328,8 @@ struct Ignoring;
 
 #[async_trait]
 impl Handler for Ignoring {
-    async fn handle(&self, _: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         Ok(())
     }
 }

@@ -23,7 +23,7 @@ impl Retained<'_> {
     pub(super) fn start(
         &self,
         from: &Cursor,
-        omits_voids: bool,
+        needs_void_marks: bool,
     ) -> Result<(Index, u32), SubscribeError> {
         let reached = self.state.position();
         let cursor = match from.position(reached.group) {
@@ -41,7 +41,7 @@ impl Retained<'_> {
         let is_readable = |(index, slot): &(Index, u32)| {
             let first_wanted = if *slot == u32::MAX { index + 1 } else { *index };
             (first_wanted >= self.log.first() || first_wanted > reached.index)
-                && (!omits_voids || self.state.knows_voids_from(first_wanted))
+                && (!needs_void_marks || self.state.knows_voids_from(first_wanted))
         };
         // A subscriber does not need the batches that had no accepted frames.
         let starts = [cursor, self.state.skip_frameless(cursor)];

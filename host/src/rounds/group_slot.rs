@@ -57,7 +57,7 @@ impl GroupSlot {
                 {
                     core.unsubscribe(id);
                 }
-                let wanted = (scope, responder.recipient.omits_voids);
+                let wanted = (scope, responder.recipient.needs_void_marks);
                 core.subscribe_to(wanted, &from, responder, effects);
             }
             ForGroup::Admin(admin, deadline, responder) => {

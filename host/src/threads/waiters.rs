@@ -70,7 +70,7 @@ pub(crate) struct Recipient {
     pub(crate) events: mpsc::UnboundedSender<SubscriptionEvent>,
     pub(crate) control: Arc<Control>,
     pub(crate) wants_replies: bool,
-    pub(crate) omits_voids: bool,
+    pub(crate) needs_void_marks: bool,
 }
 
 impl Recipient {

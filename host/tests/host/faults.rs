@@ -130,7 +130,8 @@ struct Panics;
 
 #[async_trait]
 impl Handler for Panics {
-    async fn handle(&self, _: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         panic!("injected panic");
     }
 }

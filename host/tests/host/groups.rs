@@ -74,7 +74,8 @@ struct Stalled(Notify);
 
 #[async_trait]
 impl Handler for Stalled {
-    async fn handle(&self, _: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         self.0.notify_one();
         std::future::pending().await
     }

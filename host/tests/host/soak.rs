@@ -277,7 +277,8 @@ impl Journal {
 
 #[async_trait]
 impl Handler for Journal {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         if self.dawdles {
             for _ in 0..batch.len() % 64 {
                 tokio::task::yield_now().await;

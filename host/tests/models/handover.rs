@@ -25,7 +25,8 @@ struct Seen(Mutex<Vec<u64>>);
 
 #[async_trait]
 impl Handler for Seen {
-    async fn handle(&self, frames: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, frames: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
+ if frames.is_empty() { return Ok(()); }
         // Let other threads run while the handler works.
         shuttle::future::yield_now().await;
         self.0.lock().unwrap().extend(frames.iter().map(|frame| frame.position.index));

@@ -95,7 +95,8 @@ struct Forward(mpsc::UnboundedSender<Bytes>);
 
 #[async_trait]
 impl Handler for Forward {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate::Bytes]>, _: &quorate::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         let mut payloads = batch.iter().map(|accepted| accepted.frame.payload.clone());
         payloads.try_for_each(|payload| self.0.send(payload)).map_err(HandlerError::new)
     }

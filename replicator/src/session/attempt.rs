@@ -141,8 +141,8 @@ impl fmt::Debug for Ticket {
     }
 }
 
-/// A proposal in progress. While it exists, the attempt keeps its id.
-pub(super) struct Proposal<'a> {
+/// One call of the backend for an attempt. While it exists, the attempt keeps its id.
+pub(super) struct Try<'a> {
     pub(super) ticket: &'a Arc<Ticket>,
     id: FrameId,
     pub(super) group: GroupId,
@@ -155,7 +155,7 @@ pub(super) struct Proposal<'a> {
     is_last: bool,
 }
 
-impl<'a> Proposal<'a> {
+impl<'a> Try<'a> {
     pub(super) fn begin(ticket: &'a Arc<Ticket>) -> Self {
         let mut state = lock(&ticket.state);
         state.running += 1;
@@ -193,7 +193,7 @@ impl<'a> Proposal<'a> {
     }
 }
 
-impl Drop for Proposal<'_> {
+impl Drop for Try<'_> {
     fn drop(&mut self) {
         if self.is_last {
             return;

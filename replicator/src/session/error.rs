@@ -1,7 +1,7 @@
 //! Errors of a session.
 
 use super::attempt::Attempt;
-use crate::{ErrorKind, Health, ProposeError, Rejection, into_error};
+use crate::{ErrorKind, Health, Position, ProposeError, Rejection, into_error};
 
 /// Why a proposal failed or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +25,13 @@ pub enum SessionError {
         /// The cause, or `None` if the deadline passed.
         error: Option<ProposeError>,
     },
+    /// An earlier try was decided, and only its reply could tell whether the built-in store has
+    /// refused the operation. The session no longer has that reply.
+    #[error("decided at {position}, but the reply is no longer retained; read the state")]
+    ReplyLost {
+        /// The position of the frame.
+        position: Position,
+    },
 }
 
 impl SessionError {
@@ -36,13 +43,14 @@ impl SessionError {
             Self::Propose(ProposeError::SessionEnded) => ErrorKind::Unavailable,
             Self::Propose(error) => error.kind(),
             Self::Unknown { .. } => ErrorKind::OutcomeUnknown,
+            Self::ReplyLost { .. } => ErrorKind::ReplyLost,
         }
     }
 
     /// Returns whether the payload may have been committed, or may still be.
     pub fn may_commit(&self) -> bool {
         match self {
-            Self::Unknown { .. } => true,
+            Self::Unknown { .. } | Self::ReplyLost { .. } => true,
             Self::Rejected(_) | Self::Propose(_) => false,
         }
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::attempt::{Attempt, Proposal};
+use super::attempt::{Attempt, Try};
 use super::error::SessionError;
 use super::{Session, deadline_after, redirection, sign, signing_error};
 use crate::join::join_unordered;
@@ -43,16 +43,15 @@ impl Session {
     /// [moved](crate::Moved) keeps the order only among its own frames, and not during its move.
     /// The frames are no transaction, and those of other callers may come between them.
     ///
-    /// As with a single frame, the state machine may refuse the operation in the
-    /// [reply](Commit::reply) of an accepted frame, which does not end the call. Each call opens a
-    /// session id of its own, so use [`propose`](Self::propose) for a single frame.
+    /// Each call opens a session id of its own, so use [`propose`](Self::propose) for a single
+    /// frame.
     ///
     /// # Errors
     ///
-    /// The first frame that is not accepted ends the call with its error. All frames before it are
-    /// accepted. **Later frames of the chunks in flight may be applied, too.** `report` gets the
-    /// outcomes in the order of the payloads, this error among them. A payload without a report
-    /// was not applied, and never will be.
+    /// The first frame that is not accepted ends the call with its error, also one that the
+    /// built-in store refuses. All frames before it are accepted. **Later frames of the chunks in
+    /// flight may be applied, too.** `report` gets the outcomes in the order of the payloads, this
+    /// error among them. A payload without a report was not applied, and never will be.
     ///
     /// # Cancel safety
     ///
@@ -131,7 +130,7 @@ impl Session {
             };
             match answer {
                 Ok(decisions) if decisions.iter().any(is_final) => {
-                    chunk.record(decisions);
+                    chunk.record(decisions, self);
                     deadline = deadline_after(backend.now(), within);
                 }
                 Ok(_) if backend.now() < deadline => {}
@@ -154,13 +153,13 @@ impl Session {
         attempt: &mut Attempt,
         deadline: Instant,
     ) -> Result<bool, ProposeError> {
-        let proposal = Proposal::begin(&attempt.ticket);
-        proposal.address(&mut attempt.frame);
-        let opened = match proposal.start.needs_opening {
-            true => self.open(&attempt.frame, &proposal, deadline).await,
+        let this_try = Try::begin(&attempt.ticket);
+        this_try.address(&mut attempt.frame);
+        let opened = match this_try.start.needs_opening {
+            true => self.open(&attempt.frame, &this_try, deadline).await,
             false => Ok(true),
         };
-        proposal.end(false);
+        this_try.end(false);
         opened
     }
 
@@ -170,14 +169,14 @@ impl Session {
         attempts: &mut [Numbered],
         deadline: Instant,
     ) -> Result<Vec<Decision>, ProposeError> {
-        let (mut frames, mut proposals) = (Vec::with_capacity(attempts.len()), Vec::new());
+        let (mut frames, mut tries) = (Vec::with_capacity(attempts.len()), Vec::new());
         for (_, Attempt { frame, ticket, .. }) in attempts {
-            let proposal = Proposal::begin(ticket);
-            proposal.address(frame);
+            let this_try = Try::begin(ticket);
+            this_try.address(frame);
             frames.push(frame.clone());
-            proposals.push(proposal);
+            tries.push(this_try);
         }
-        let answer = match sign(proposals[0].signer.as_deref(), &mut frames) {
+        let answer = match sign(tries[0].signer.as_deref(), &mut frames) {
             Ok(()) => {
                 let left = deadline.saturating_duration_since(self.backend().now());
                 self.backend().propose_many(frames, left).await
@@ -187,7 +186,7 @@ impl Session {
         // The id may have ended after some of the frames.
         let is_refused =
             answer.as_ref().is_err_and(|it| !it.may_commit() && *it != ProposeError::SessionEnded);
-        proposals.into_iter().for_each(|proposal| proposal.end(!is_refused));
+        tries.into_iter().for_each(|this_try| this_try.end(!is_refused));
         answer
     }
 }
@@ -239,11 +238,16 @@ impl Chunk {
     }
 
     /// Records the decisions on the first open frames.
-    fn record(&mut self, decisions: Vec<Decision>) {
+    fn record(&mut self, decisions: Vec<Decision>, session: &Session) {
         let (mut decisions, mut is_rejected) = (decisions.into_iter(), false);
         for (index, attempt) in std::mem::take(&mut self.open) {
             match decisions.next() {
-                Some(Decision::Accept(commit)) => self.outcomes.push((index, Ok(commit))),
+                Some(accept @ Decision::Accept(_)) => {
+                    let judged = session.judge(&attempt.frame, accept);
+                    let outcome = judged.and_then(|it| session.expect_commit(attempt, it));
+                    is_rejected |= outcome.is_err();
+                    self.outcomes.push((index, outcome));
+                }
                 Some(Decision::Reject(why)) => match redirection(&attempt.frame, &why) {
                     Some(group) => {
                         attempt.ticket.redirect(attempt.frame.id, &attempt.frame.shard, group);

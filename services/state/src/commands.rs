@@ -205,7 +205,8 @@ struct Forwarder {
 
 #[async_trait]
 impl Handler for Forwarder {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         self.has_started.clone().wait_for(|it| *it).await.map_err(HandlerError::new)?;
         let selected = batch.iter().filter_map(|Accepted { position, frame }| {
             let command = frame.payload.slice_ref((self.select)(&frame.payload)?);
@@ -217,7 +218,7 @@ impl Handler for Forwarder {
         }
     }
 
-    fn omits_voids(&self) -> bool {
+    fn needs_void_marks(&self) -> bool {
         true
     }
 }

@@ -35,9 +35,9 @@ impl HostNode {
         let (events, receiver) = mpsc::unbounded_channel();
         let failed = Arc::clone(&self.failed_subscriptions);
         let control = Arc::new(Control::new(scope.clone(), groups.clone(), from.clone(), failed));
-        let (wants_replies, omits_voids) = (handler.wants_replies(), handler.omits_voids());
+        let (wants_replies, needs_void_marks) = (handler.wants_replies(), handler.needs_void_marks());
         let recipient =
-            Recipient { events, control: Arc::clone(&control), wants_replies, omits_voids };
+            Recipient { events, control: Arc::clone(&control), wants_replies, needs_void_marks };
         let mut ids = Vec::new();
         // An error drops the receiver, which cancels the subscriptions in earlier groups.
         for group in groups {

@@ -20,7 +20,8 @@ struct Seen {
 
 #[async_trait]
 impl Handler for Seen {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
+ if batch.is_empty() { return Ok(()); }
         let mut positions = self.positions.lock().unwrap();
         positions.extend(batch.iter().map(|accepted| accepted.position));
         self.count.send_replace(positions.len());

@@ -100,9 +100,9 @@ impl Handler for Subscriber {
         self.handler.wants_replies()
     }
 
-    fn omits_voids(&self) -> bool {
+    fn needs_void_marks(&self) -> bool {
         // The subscribers of a database expect only its commands.
-        self.handler.omits_voids() || self.shards.guards_database()
+        self.handler.needs_void_marks() || self.shards.guards_database()
     }
 
     async fn handle_with_replies(

@@ -1,0 +1,268 @@
+//! The requests of administrators and their tools.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_core::Stream;
+
+use crate::{
+    AdminError, BackupRequest, BackupSource, BackupSourceError, Cursor, DecidedBatch, Event,
+    EventStream, GroupId, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ReadError,
+    ShardKey,
+};
+
+/// Administers a node or its cluster: members, leaders, checkpoints, backups and measurements.
+///
+/// Get it from [`Replicator::admin`](crate::Replicator::admin). A driver implements the methods
+/// that it offers. The defaults fail, or return nothing.
+#[async_trait]
+pub trait Admin: fmt::Debug + Send + Sync + 'static {
+    /// Lets all nodes forget the frames up to `cursor`, which [`Stateless`](crate::Stateless) keeps
+    /// for subscribers until then.
+    ///
+    /// First save a copy of the handler's store at that cursor, or at a later one. A subscriber
+    /// that is further behind, as on a new node, must then start from the copy. A node that is
+    /// short of space still accepts this request, and repeating it is safe.
+    ///
+    /// # Errors
+    ///
+    /// - [`AdminError::Refused`] if the state machine keeps no frames, or if the cluster's history
+    ///   does not contain `cursor`.
+    /// - [`AdminError::Unfinished`] if a group does not decide in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown which groups release their frames.
+    async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
+        let _ = (cursor, within);
+        Err(AdminError::Refused { reason: lacks("releases of frames") })
+    }
+
+    /// Changes the membership of every group, and waits for the change to complete.
+    ///
+    /// On success, an added voter has caught up and votes, and a removed member has left. Any
+    /// member accepts this request. Groups change one after another, and a retry continues where
+    /// the last call stopped.
+    ///
+    /// # Errors
+    ///
+    /// - [`AdminError::Refused`] if the change would lose the quorum, another change is in
+    ///   progress, or the affected node does not respond.
+    /// - [`AdminError::Unfinished`] if the change does not complete in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown whether the change is made.
+    async fn change_members(
+        &self,
+        change: MemberChange,
+        within: Duration,
+    ) -> Result<(), AdminError> {
+        let _ = (change, within);
+        Err(AdminError::Refused { reason: lacks("changes of members") })
+    }
+
+    /// Transfers the leadership of `group` to `to`, and waits for completion. Any member accepts
+    /// this request.
+    ///
+    /// # Errors
+    ///
+    /// - [`AdminError::Refused`] if `to` is not eligible to lead.
+    /// - [`AdminError::Unfinished`] if `to` does not take over in time. The previous leader then
+    ///   continues.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown whether leadership moves.
+    async fn transfer(
+        &self,
+        group: GroupId,
+        to: NodeId,
+        within: Duration,
+    ) -> Result<(), AdminError> {
+        let _ = (group, to, within);
+        Err(AdminError::Refused { reason: lacks("transfers of leadership") })
+    }
+
+    /// Makes this node start an election in `group` at once, and waits until it leads.
+    ///
+    /// This is for tests and debugging. Unlike [`transfer`](Self::transfer) it needs no leader, but
+    /// it deposes the current one even if this node then loses. On a client, the connected node
+    /// campaigns.
+    ///
+    /// # Errors
+    ///
+    /// - [`AdminError::Refused`] if this node is not eligible to lead.
+    /// - [`AdminError::Unfinished`] if another node wins, or none does in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future does not stop the election.
+    async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        let _ = (group, within);
+        Err(AdminError::Refused { reason: lacks("elections on request") })
+    }
+
+    /// Compares the replicated values, or the database, of all members of a group at one index.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Refused`] names the members that differ. [`AdminError::Unfinished`] says why
+    /// the members were not compared.
+    ///
+    /// # Cancel safety
+    ///
+    /// The comparison goes on if the future is dropped.
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        let _ = (group, within);
+        Err(AdminError::Refused { reason: lacks("comparisons of the state") })
+    }
+
+    /// Waits until this node has durable checkpoints that cover all batches it has applied so far.
+    ///
+    /// It starts the checkpoints that are missing. A restart then replays none of these batches.
+    /// The call needs no quorum, and does not concern other nodes.
+    ///
+    /// # Errors
+    ///
+    /// - [`AdminError::Refused`] on a client, and on a node that stores no checkpoints.
+    /// - [`AdminError::Unfinished`] if a checkpoint is not durable in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown which groups make a checkpoint.
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        let _ = within;
+        let reason = lacks("checkpoints on request; ask a node that stores them");
+        Err(AdminError::Refused { reason })
+    }
+
+    /// Fixes the state of all groups at one instant, and returns it for a backup.
+    ///
+    /// `within` limits each wait, such as that for a fresh state or for a group that is starting,
+    /// but not the reads from the source. The source must be used in a tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// The driver has no backups, a group has stopped, or freshness was not confirmed in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    async fn backup(
+        &self,
+        request: BackupRequest,
+        within: Duration,
+    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
+        let _ = (request, within);
+        Err(BackupSourceError::new(lacks("backups")))
+    }
+
+    /// Returns the id of the cluster's history, to store beside a cursor.
+    ///
+    /// The id is derived from the first decided frames. If there are none yet, the node opens and
+    /// closes a session, which needs a quorum.
+    ///
+    /// # Errors
+    ///
+    /// - [`ReadError::Timeout`] if the node does not learn the id in time.
+    /// - [`ReadError::NoHistoryId`] below protocol version 6, and by default.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: at most, a session stays open until its idle timeout.
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        let _ = within;
+        Err(ReadError::NoHistoryId)
+    }
+
+    /// Pins the newest durable checkpoint of the group of `shard` until the result is dropped.
+    ///
+    /// Use it to recover from [`Compacted`](crate::SubscribeError::Compacted), or to read a large
+    /// state consistently without blocking writes.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::NoCheckpoint`] if the node keeps none, or has made none yet.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
+        let _ = shard;
+        Err(ReadError::NoCheckpoint)
+    }
+
+    /// Returns a stream of this node's future events.
+    fn events(&self) -> EventStream {
+        Box::pin(NoEvents)
+    }
+
+    /// Returns this node's measurements. Never blocks on a group.
+    ///
+    /// They are empty for a client, and for a driver that measures nothing.
+    fn metrics(&self) -> Metrics {
+        Metrics::default()
+    }
+
+    /// Returns the decided batch at `index`, with a proof that needs no trust in this node.
+    ///
+    /// `index` is the index of a [`Position`].
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::NoProof`] if the driver has no proofs, or if the batch is not yet decided on
+    /// this node or no longer in its log.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
+        let _ = (group, index);
+        Err(ReadError::NoProof { reason: lacks("proofs") })
+    }
+
+    /// Returns the decided batches after index `after` that changed the group's members, in order.
+    ///
+    /// A verifier needs them to check later batches.
+    ///
+    /// # Errors
+    ///
+    /// As for [`decided`](Self::decided).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    async fn member_batches(
+        &self,
+        group: GroupId,
+        after: u64,
+    ) -> Result<Vec<DecidedBatch>, ReadError> {
+        let _ = (group, after);
+        Err(ReadError::NoProof { reason: lacks("proofs") })
+    }
+}
+
+/// The [`Admin`] that offers nothing.
+#[derive(Debug)]
+pub(crate) struct Unsupported;
+
+impl Admin for Unsupported {}
+
+fn lacks(what: &str) -> String {
+    format!("this replicator offers no {what}")
+}
+
+struct NoEvents;
+
+impl Stream for NoEvents {
+    type Item = Event;
+
+    fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Event>> {
+        Poll::Ready(None)
+    }
+}

@@ -1,0 +1,74 @@
+//! A payload that can be proposed repeatedly, and is applied at most once.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Attempt, Session, SessionError};
+use crate::limits::DEFAULT_TIMEOUT;
+use crate::{Decision, ShardKey};
+
+/// A payload for one namespace, to [propose](crate::Replicator::propose).
+///
+/// A proposal gets its id when it is first proposed, and its clones share that id. The cluster
+/// applies it at most once, however often the program passes it. Two proposals with equal payloads
+/// are both applied.
+///
+/// The cluster remembers a decision for ten minutes after the last call of the replicator that first
+/// got the proposal; [`Session`] has the details. A later repeat fails, and applies nothing.
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens until it is proposed"]
+pub struct Proposal {
+    namespace: ShardKey,
+    payload: Bytes,
+    within: Duration,
+    attempt: Arc<OnceLock<Attempt>>,
+}
+
+impl Proposal {
+    /// Creates a proposal with the [default timeout](DEFAULT_TIMEOUT).
+    ///
+    /// The built-in store takes the payloads of `kv::Op::encode`, and
+    /// [`Stateless`](crate::Stateless) takes any bytes.
+    pub fn new(namespace: &ShardKey, payload: impl Into<Bytes>) -> Self {
+        let (namespace, payload) = (namespace.clone(), payload.into());
+        Self { namespace, payload, within: DEFAULT_TIMEOUT, attempt: Arc::default() }
+    }
+
+    /// Sets how long each call waits for the decision.
+    pub const fn within(mut self, within: Duration) -> Self {
+        self.within = within;
+        self
+    }
+
+    /// Returns the namespace.
+    pub const fn namespace(&self) -> &ShardKey {
+        &self.namespace
+    }
+
+    /// Returns the payload.
+    pub const fn payload(&self) -> &Bytes {
+        &self.payload
+    }
+}
+
+impl Session {
+    /// Implements [`Replicator::propose`](crate::Replicator::propose) with this session.
+    ///
+    /// # Errors
+    ///
+    /// As [`decide`](Self::decide).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`decide`](Self::decide).
+    pub fn decide_proposal(
+        &self,
+        proposal: &Proposal,
+    ) -> impl Future<Output = Result<Decision, SessionError>> + use<'_> {
+        let Proposal { namespace, payload, within, attempt } = proposal;
+        let attempt = attempt.get_or_init(|| self.begin(namespace, payload.clone(), None));
+        self.decide_owned(attempt.clone(), *within)
+    }
+}
