@@ -110,8 +110,15 @@ struct StreamHandler(Arc<Handover>);
 
 #[async_trait]
 impl Handler for StreamHandler {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[crate::Bytes]>, _: &crate::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[crate::Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
         {
             let mut state = self.0.lock();
             state.batch.extend(batch.iter().cloned());

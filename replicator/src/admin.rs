@@ -11,8 +11,7 @@ use futures_core::Stream;
 
 use crate::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, Cursor, DecidedBatch, Event,
-    EventStream, GroupId, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ReadError,
-    ShardKey,
+    EventStream, GroupId, HistoryId, MemberChange, Metrics, NodeId, Pinned, ReadError, ShardKey,
 };
 
 /// Administers a node or its cluster: members, leaders, checkpoints, backups and measurements.
@@ -211,7 +210,7 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
 
     /// Returns the decided batch at `index`, with a proof that needs no trust in this node.
     ///
-    /// `index` is the index of a [`Position`].
+    /// `index` is the index of a [`Position`](crate::Position).
     ///
     /// # Errors
     ///

@@ -13,8 +13,8 @@ use crate::admin::Unsupported;
 use crate::limits::{GROUPS_MAX, SYSTEM_ORG};
 use crate::{
     Admin, CloseError, Consistency, Cursor, Decision, ErrorKind, Frame, FrameId, GroupId,
-    GroupStatus, Handler, Health, Position, ProposeError, ReadError, Reply, Scope, ShardKey, Signer,
-    Status, SubscribeError, Subscription,
+    GroupStatus, Handler, Health, Position, ProposeError, ReadError, Reply, Scope, ShardKey,
+    Signer, Status, SubscribeError, Subscription,
 };
 
 /// A node or a client that decides numbered frames, applies them, and notifies subscribers.
@@ -233,7 +233,6 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     fn unprivileged(&self) -> Option<Arc<dyn Backend>> {
         None
     }
-
 }
 
 /// Candidate names per group when searching for a shard of each. Enough for `GROUPS_MAX` groups.
@@ -270,7 +269,6 @@ pub trait BackendExt: Backend {
         }
         shards
     }
-
 }
 
 impl<R: Backend + ?Sized> BackendExt for R {}

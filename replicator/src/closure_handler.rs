@@ -29,7 +29,8 @@ where
         cursor: &Cursor,
     ) -> Result<(), HandlerError> {
         let closure = self.0.lock();
-        let mut closure = closure.map_err(|_| HandlerError::new("the closure has panicked before"))?;
+        let mut closure =
+            closure.map_err(|_| HandlerError::new("the closure has panicked before"))?;
         closure(batch, cursor).map_err(HandlerError::new)
     }
 }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    Clock, Durability, ErrorKind, Frame, NodeId, OpenError, Backend, StateMachine, Transport,
+    Backend, Clock, Durability, ErrorKind, Frame, NodeId, OpenError, StateMachine, Transport,
     into_error,
 };
 

@@ -47,6 +47,7 @@ pub mod own_disk;
 
 mod accepted_stream;
 mod admin;
+mod backend;
 mod backoff;
 mod backup;
 mod calendar_time;
@@ -77,7 +78,6 @@ mod planted;
 mod position;
 mod problem;
 mod proof;
-mod backend;
 mod replicator;
 mod router;
 mod session;
@@ -94,6 +94,7 @@ pub use bytes::Bytes;
 
 pub use accepted_stream::AcceptedStream;
 pub use admin::Admin;
+pub use backend::{Backend, BackendExt};
 #[doc(hidden)]
 pub use backoff::Backoff;
 pub use backup::{
@@ -137,9 +138,8 @@ pub use pinned::Pinned;
 pub use position::{Cursor, Position, Scope};
 pub use problem::Problem;
 pub use proof::Proof;
-pub use backend::{Backend, BackendExt};
-pub use router::{Route, Router, routed_barrier};
 pub use replicator::{Replicator, ReplicatorExt};
+pub use router::{Route, Router, routed_barrier};
 pub use session::{Attempt, Proposal, Session, SessionCloseError, SessionError};
 pub use shard_key::{NameError, ShardKey};
 pub use signing::Signer;

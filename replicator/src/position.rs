@@ -158,7 +158,8 @@ impl FromStr for Cursor {
             "beginning" => return Ok(Self::beginning()),
             text => text.strip_prefix("after ").unwrap_or(text).split(','),
         };
-        let positions: Option<Vec<_>> = positions.map(|it| Position::from_text(it.trim())).collect();
+        let positions: Option<Vec<_>> =
+            positions.map(|it| Position::from_text(it.trim())).collect();
         positions.map(Self::after).ok_or_else(|| {
             let expected = "one position for each group, as in `after g0/1/42.0, g1/1/7.3`";
             Error::new(ErrorKind::Invalid, format!("{text:?} is no cursor; expected {expected}"))

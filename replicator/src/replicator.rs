@@ -10,9 +10,9 @@ use crate::admin::Unsupported;
 use crate::closure_handler::ClosureHandler;
 use crate::limits::DEFAULT_TIMEOUT;
 use crate::{
-    Accepted, AcceptedStream, Admin, AdminError, Backend, CloseError, Consistency, Cursor, Decision,
-    Handler, HistoryId, MemberChange, Position, Proposal, ReadError, Scope, Session, SessionError,
-    ShardKey, Status, SubscribeError, Subscription,
+    Accepted, AcceptedStream, Admin, AdminError, Backend, CloseError, Consistency, Cursor,
+    Decision, Handler, HistoryId, MemberChange, Position, Proposal, ReadError, Scope, Session,
+    SessionError, ShardKey, Status, SubscribeError, Subscription,
 };
 
 /// Proposes payloads, and delivers the accepted ones to handlers.

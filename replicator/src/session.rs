@@ -7,7 +7,6 @@ mod proposal;
 mod sequence;
 mod window;
 
-use crate::ErrorKind;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -16,13 +15,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 pub use self::attempt::Attempt;
-use self::attempt::{Try, Ticket, lock};
+use self::attempt::{Ticket, Try, lock};
 pub use self::error::{SessionCloseError, SessionError};
 use self::pool::{Pool, PooledSession};
 pub use self::proposal::Proposal;
 use crate::join::join_unordered;
 use crate::{
-    Commit, Decision, Frame, GroupId, LogTime, Moved, ProposeError, Rejection, Backend,
+    Backend, Commit, Decision, ErrorKind, Frame, GroupId, LogTime, Moved, ProposeError, Rejection,
     SessionId, ShardKey, Signer, planted,
 };
 
@@ -247,8 +246,7 @@ impl Session {
                     None => return Ok(Decision::Reject(rejection)),
                 },
                 Ok(Decision::Timeout | Decision::Undecided) if until < deadline => {
-                    span = span.saturating_mul(2).max(TRY_MIN);
-                    until = deadline.min(deadline_after(until, span));
+                    (span, until) = next_try(span, until, deadline);
                     continue;
                 }
                 Ok(Decision::Timeout | Decision::Undecided) => {
@@ -271,6 +269,14 @@ impl Session {
                         Ok(false) => ProposeError::SessionEnded,
                         Err(error) => signing_error(error),
                     }
+                }
+                // A try that has used up its time ends with an error if it has reached no node.
+                Err(_)
+                    if until < deadline
+                        && deadline_after(self.backend.now(), span / 4) >= until =>
+                {
+                    (span, until) = next_try(span, until, deadline);
+                    continue;
                 }
                 Err(error) => error,
             };
@@ -394,6 +400,12 @@ impl fmt::Debug for Session {
 fn redirection(frame: &Frame, rejection: &Rejection) -> Option<GroupId> {
     // `valid_until` has no meaning in the log time of another group.
     Moved::from_rejection(rejection).filter(|_| frame.valid_until.is_none()).map(|moved| moved.to)
+}
+
+/// Returns the length and the end of the try that follows one of `span`, which ends at `until`.
+fn next_try(span: Duration, until: Instant, deadline: Instant) -> (Duration, Instant) {
+    let span = span.saturating_mul(2).max(TRY_MIN);
+    (span, deadline.min(deadline_after(until, span)))
 }
 
 /// Returns the end of a timeout. If that overflows, the caller waits for one day.

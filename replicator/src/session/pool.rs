@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::window::{SerialState, Window};
-use crate::{Frame, FrameId, GroupId, Backend, SessionId, ShardKey, Signer};
+use crate::{Backend, Frame, FrameId, GroupId, SessionId, ShardKey, Signer};
 
 /// The pool size from which idle attempts are evicted to make room.
 ///
