@@ -16,8 +16,8 @@ use bytes::Bytes;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Env, Event, Frame, FrameId,
-    MonotonicClock, NodeId, Outcomes, Backend, RestoreError, SessionId, ShardKey, StateMachine,
+    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Env, Event, Frame,
+    FrameId, MonotonicClock, NodeId, Outcomes, RestoreError, SessionId, ShardKey, StateMachine,
 };
 use quorate_shard::{Shards, kv::Op};
 
@@ -110,7 +110,7 @@ async fn measure(put: Put) {
     let hosted = Hosted::new(Local, config);
     let opened = hosted.open(LocalConfig::default(), env, Box::new(machine)).await;
     let node = opened.expect("a node opens on an empty directory");
-    let mut events = node.events();
+    let mut events = node.admin().events();
 
     let mut filler = Client::open(&node, put, 0).await;
     filler.propose(vec![typed::activation()]).await;

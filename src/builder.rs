@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Clock, Durability, Env, Health, MonotonicClock, NodeId, OpenError, ReadError, Registry,
-    RegistryError, Backend, SessionId, StateMachine, Transport,
+    Backend, Clock, Durability, Env, Health, MonotonicClock, NodeId, OpenError, ReadError,
+    Registry, RegistryError, SessionId, StateMachine, Transport,
 };
 use quorate_shard::state::Replicated;
 use quorate_shard::{Shards, ShardsBuilder};
@@ -357,18 +357,11 @@ impl NodeBuilder {
                 tasks.spawn(renewals.unwrap_or_default().follow("the node", reload));
             }
             #[cfg(feature = "quic")]
-            let life = Life::start(
-                &config,
-                stage,
-                &backend,
-                transport.as_ref(),
-                shards,
-                &reports,
-                &tasks,
-            );
+            let life =
+                Life::start(&config, stage, &backend, transport.as_ref(), shards, &reports, &tasks);
             #[cfg(all(feature = "raft", feature = "quic"))]
-            let renewer = forming
-                .map(|it| it.start(&config, &backend, Arc::clone(&life), &reports, &tasks));
+            let renewer =
+                forming.map(|it| it.start(&config, &backend, Arc::clone(&life), &reports, &tasks));
             let backend = ready_or_close(backend, &*clock, config.node.open_within).await?;
             #[cfg(feature = "quic")]
             life.settle(config.node.open_within).await;

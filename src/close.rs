@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_lock::Locks;
 use quorate_replicator::{
-    AdminError, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Backend,
-    Role, Transport, join_unordered,
+    AdminError, Backend, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Role,
+    Transport, join_unordered,
 };
 
 /// Total timeout for closing locks and for the transfers. A healthy cluster needs only a few round
@@ -61,7 +61,7 @@ pub(crate) async fn close(
         None => BTreeMap::new(),
     };
     let checkpoint = match last_checkpoint.filter(|_| is_running(&backend.health())) {
-        Some(LastCheckpoint::Required) => backend.checkpoint(CHECKPOINT_TIMEOUT).await,
+        Some(LastCheckpoint::Required) => backend.admin().checkpoint(CHECKPOINT_TIMEOUT).await,
         Some(LastCheckpoint::WithQuorum) => {
             if let Err(error) = checkpoint_with_quorum(backend, transport).await {
                 tracing::warn!(
@@ -93,7 +93,7 @@ async fn checkpoint_with_quorum(
 ) -> Result<(), AdminError> {
     let (mut within, mut left) = (PREPARE_TIMEOUT, CHECKPOINT_TIMEOUT);
     loop {
-        let stored = backend.checkpoint(within).await;
+        let stored = backend.admin().checkpoint(within).await;
         left -= within;
         let (status, peers) = (backend.status(), transport.map(Transport::peers));
         let is_up = |node| {
@@ -154,7 +154,9 @@ async fn hand_over(
             // A peer that has just crashed still counts as connected: keep time for the next one.
             let within = if untried.len() > 1 { left / 2 } else { left };
             tried.insert((id, to));
-            round.push(async move { (id, backend.transfer(id, to, within).await.map(|()| to)) });
+            round.push(
+                async move { (id, backend.admin().transfer(id, to, within).await.map(|()| to)) },
+            );
         }
         if round.is_empty() {
             return outcomes;

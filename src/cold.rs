@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_replicator::{Durability, Backend};
+use quorate_replicator::{Backend, Durability};
 use quorate_shard::{ColdFile, ColdLimits, Shards, ShardsBuilder};
 use quorate_storage::{Disk as _, DiskFile, OpenMode, RealDisk};
 
@@ -59,7 +59,7 @@ impl ScratchFile {
     /// Checks that the file may grow, without taking what the log and the checkpoints want.
     fn check_growth(&self, growth: u64) -> io::Result<()> {
         let node = self.owner.get().and_then(Weak::upgrade);
-        let wanted = node.map_or(RESERVED_BYTES, |node| node.metrics().space.wanted_bytes);
+        let wanted = node.map_or(RESERVED_BYTES, |node| node.admin().metrics().space.wanted_bytes);
         if self.disk.free_bytes().is_some_and(|free| free < wanted.saturating_add(growth)) {
             let problem = format!("the node needs the last {wanted} free bytes of the disk");
             return Err(io::Error::new(io::ErrorKind::StorageFull, problem));

@@ -14,7 +14,7 @@ mod troubles;
 use std::sync::Arc;
 
 use quorate_driver_raft::forming::{AddressBook, founder_ids};
-use quorate_replicator::{Bytes, Durability, NodeId, OpenError, Backend, Transport};
+use quorate_replicator::{Backend, Bytes, Durability, NodeId, OpenError, Transport};
 use quorate_transport_network::Introductions;
 
 pub(crate) use renewer::Renewer;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
 
-use quorate_replicator::{Event, EventStream, GroupId, NodeId, Backend};
+use quorate_replicator::{Backend, Event, EventStream, GroupId, NodeId};
 
 use crate::close::is_running;
 
@@ -49,7 +49,7 @@ impl LeadershipWatch {
             node: status.node,
             backend: Arc::downgrade(backend),
             group,
-            events: Some(backend.events()),
+            events: Some(backend.admin().events()),
             reported: None,
         })
     }

@@ -19,7 +19,7 @@
 //! - [`Node::kv`], [`Node::locks`] and [`Node::event_store`] are complete services.
 //! - [`state`] replicates a Rust type of your own, and [`database`] a database of your own.
 //! - [`found_cluster`] configures several nodes and a client, which talk over QUIC.
-//! - [`Node::backend`] is the trait [`Backend`], on which all of these are built.
+//! - [`Node::replicator`] is the trait [`Replicator`], which clients and fakes implement, too.
 //!
 //! ```
 //! use quorate::kv::{PutOptions, ReadOptions};
@@ -39,8 +39,8 @@
 //! ```
 //!
 //! A write returns when it is committed, durable as configured, and applied on this node. Reads are
-//! linearizable by default. After a timeout the outcome is unknown, and a [`Session`] can repeat
-//! the write without applying it twice.
+//! linearizable by default. After a timeout the outcome is unknown, and the program can pass the
+//! same [`Proposal`] again without applying it twice.
 //!
 //! # Cargo features
 //!
@@ -61,8 +61,8 @@
 //! [`ClientConfig`], [`ClientTransport`], [`read_signing_key`], [`tls`] |
 //! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`],
 //! [`etcd`], [`access`], [`moves`], [`ndjson`] |
-//! | propose | [`Backend`], [`BackendExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`],
-//! [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
+//! | propose | [`Replicator`], [`ReplicatorExt`], [`Proposal`], [`Session`], [`Attempt`],
+//! [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
 //! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`],
 //! [`Position`], [`LogTime`] |
 //! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`],
@@ -74,8 +74,8 @@
 //! [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`],
 //! [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`],
 //! [`HttpTls`], [`EtcdConfig`] |
-//! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`],
-//! [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
+//! | manage members | [`Admin`], [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`],
+//! [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
 //! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`NetworkStatus`], [`Health`],
 //! [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`],
 //! [`EventStream`] |
@@ -100,8 +100,8 @@
 //! |---|---|
 //! | a driver with an engine | [`Drivers`], [`Capabilities`], [`Capability`], [`Tolerance`],
 //! [`Membership`], [`DriverSettings`] |
-//! | a driver with its own storage | [`Driver`], [`Env`], [`Registry`], [`RegistryError`],
-//! [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
+//! | a driver with its own storage | [`Driver`], [`plugin`], [`Env`], [`Registry`],
+//! [`RegistryError`], [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
 //! | a transport | [`Transport`], [`TransportExt`], [`Transports`], [`TransportKind`],
 //! [`TransportSettings`], [`Channel`], [`Inbound`], [`PeerState`], [`SendError`] |
 //! | its snapshot transfers | [`BulkOffer`], [`BulkId`], [`BulkSource`], [`BulkSink`],
@@ -189,6 +189,11 @@ mod transports;
 #[cfg(feature = "quorum")]
 mod validator;
 
+/// The layer below [`Replicator`], which a driver with its own storage implements.
+pub mod plugin {
+    pub use quorate_replicator::{Backend, BackendExt};
+}
+
 /// TLS certificates for nodes and clients, and the authority that issues them.
 #[cfg(feature = "quic")]
 pub mod tls {
@@ -217,6 +222,8 @@ pub use found_cluster::{FoundedCluster, found_cluster};
 pub use leadership::{Leadership, LeadershipWatch};
 pub use measurement::Measurement;
 pub use node::{Namespaces, Node};
+#[expect(hidden_glob_reexports, unused_imports, reason = "they are public only in `plugin`")]
+use plugin::{Backend, BackendExt};
 pub use problem_kind::ProblemKind;
 /// Signing keys, vote certificates, and their verification.
 #[cfg(feature = "audit")]

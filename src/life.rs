@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_client::{LifeCycle, Stage};
 use quorate_replicator::{
-    Consistency, Durability, GroupStatus, Health, NodeId, OpenError, Position, ReadError,
-    Backend, BackendExt as _, Session, Status, Transport, join_unordered,
+    Backend, BackendExt as _, Consistency, Durability, GroupStatus, Health, NodeId, OpenError,
+    Position, ReadError, Session, Status, Transport, join_unordered,
 };
 use quorate_shard::Shards;
 use quorate_shard::access::{Access, Caller, Policy, Right};

@@ -16,6 +16,8 @@ mod running;
 
 mod servers;
 
+mod shared;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +26,7 @@ use quorate_events::EventStore;
 use quorate_lock::Locks;
 use quorate_replicator::own_disk::Readers;
 use quorate_replicator::{
-    Clock, Consistency, GroupStatus, ReadError, Backend, BackendExt as _, Session, Transport,
+    Backend, BackendExt as _, Clock, Consistency, ReadError, Replicator, Session, Transport,
 };
 use quorate_shard::access::Caller;
 use quorate_shard::state::TypeStatus;
@@ -32,6 +34,7 @@ use quorate_shard::{Kv, Shards};
 use quorate_state::Activator;
 use quorate_state::database::{self, LocalQueries};
 
+use self::shared::{Shared, is_alone};
 #[cfg(feature = "quic")]
 use crate::Measurement;
 use crate::NodeError;
@@ -49,7 +52,8 @@ use crate::tasks::Tasks;
 ///
 /// Dropping the node without calling [`close`](Self::close) loses no accepted frames. The data
 /// directory is released some time later, for which the next `open` in this process waits. A clone
-/// of one of its handles, such as its [`Kv`], keeps a dropped node running.
+/// of its [replicator](Self::replicator), or of a handle such as its [`Kv`], keeps a dropped node
+/// running.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -67,32 +71,9 @@ use crate::tasks::Tasks;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Node<S: ?Sized = Namespaces> {
-    backend: Arc<dyn Backend>,
-    transport: Option<Arc<dyn Transport>>,
-    clock: Arc<dyn Clock>,
-    /// Numbers the frames of [`frame`](Self::frame).
-    session: Session,
-    /// The locks to close with the node; `None` with a custom state machine.
-    locks: Option<Locks>,
-    cooler: Option<Cooler>,
-    /// `None` without replicated types or a database.
-    activator: Option<Activator>,
-    /// `None` unless the state machine has a database.
-    database: Option<Arc<database::Link>>,
-    /// The client of the store that a custom machine wraps, or that guards its database.
-    guards: Option<Kv>,
-    problems: Arc<Problems>,
-    revocations: Arc<Revocations>,
-    tasks: Tasks,
-    operators: Vec<String>,
-    directory: Directory,
-    #[cfg(feature = "quic")]
-    life: Arc<crate::life::Life>,
-    /// `None` unless the node has a cluster's secret.
-    #[cfg(all(feature = "raft", feature = "quic"))]
-    renewer: Option<Arc<crate::forming::Renewer>>,
-    #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
-    access_staleness_max: Duration,
+    shared: Arc<Shared>,
+    /// The same value as `shared`.
+    replicator: Arc<dyn Replicator>,
     state: S,
 }
 
@@ -121,6 +102,13 @@ pub(crate) struct Opened {
     pub(crate) renewer: Option<Arc<crate::forming::Renewer>>,
 }
 
+impl<S> Node<S> {
+    fn new(shared: Shared, state: S) -> Self {
+        let shared = Arc::new(shared);
+        Self { replicator: Arc::clone(&shared) as _, shared, state }
+    }
+}
+
 impl Node<()> {
     /// `readers` are those of the state machine's databases, and `guards` has its access rules.
     pub(crate) fn without_services(
@@ -138,8 +126,7 @@ impl Node<()> {
         if let Some(((readers, guards), kv)) = readers.zip(guards.as_ref()).zip(kv.clone()) {
             let queries = Arc::new(LocalQueries::new(Arc::clone(&backend), readers));
             database = Some(Arc::new(database::Link { kv, queries }));
-            let (kv, report) =
-                (new_kv(&backend, guards)?, reports.of(ProblemKind::TypeNotActive));
+            let (kv, report) = (new_kv(&backend, guards)?, reports.of(ProblemKind::TypeNotActive));
             activator = Some(Activator::start(kv, report));
         } else if let Some(store) = guards.as_ref().filter(|it| !it.types().is_empty()) {
             activator = Some(Activator::start(
@@ -153,7 +140,7 @@ impl Node<()> {
             shards: guards,
             reports,
         });
-        Ok(Self {
+        let shared = Shared {
             session: Session::new(Arc::clone(&backend)).map_err(NodeError::Random)?,
             backend,
             transport,
@@ -173,8 +160,8 @@ impl Node<()> {
             #[cfg(all(feature = "raft", feature = "quic"))]
             renewer: opened.renewer,
             access_staleness_max,
-            state: (),
-        })
+        };
+        Ok(Self::new(shared, ()))
     }
 }
 
@@ -206,7 +193,7 @@ impl Node<Namespaces> {
         #[cfg(feature = "quic")]
         problems.reports.measurements.set("accounts", Arc::new(measure_accounts(shards.clone())));
         let state = Namespaces { kv, locks: locks.clone(), event_store, shards };
-        Ok(Self {
+        let shared = Shared {
             session: Session::new(Arc::clone(&backend)).map_err(NodeError::Random)?,
             backend,
             transport,
@@ -226,8 +213,8 @@ impl Node<Namespaces> {
             #[cfg(all(feature = "raft", feature = "quic"))]
             renewer: opened.renewer,
             access_staleness_max,
-            state,
-        })
+        };
+        Ok(Self::new(shared, state))
     }
 }
 
@@ -240,33 +227,11 @@ impl<S: ?Sized> Node<S> {
             true => !it.is_current && it.active_version.is_some(),
             false => !it.is_defined(),
         };
-        if let Some(activator) = &self.activator
-            && self.problems.shards.iter().flat_map(Shards::types).any(|it| is_outdated(&it))
-            && self.backend.status().groups.iter().all(is_alone)
+        if let Some(activator) = &self.shared.activator
+            && self.shared.problems.shards.iter().flat_map(Shards::types).any(|it| is_outdated(&it))
+            && self.shared.backend.status().groups.iter().all(is_alone)
         {
             activator.settled().await;
-        }
-    }
-
-    #[cfg(feature = "quic")]
-    fn network(&self) -> Result<Arc<crate::network::Network>, NodeError> {
-        self.transport().and_then(crate::network::transport).ok_or_else(|| NodeError::Transport {
-            kind: "quic".into(),
-            problem: "not enabled on this node; set transport.kind = \"quic\", or \"tcp\"".into(),
-        })
-    }
-}
-
-const fn is_alone(group: &GroupStatus) -> bool {
-    group.members.len() + group.learners.len() == 1
-}
-
-impl<S: ?Sized> Drop for Node<S> {
-    fn drop(&mut self) {
-        // Break the reference cycle between client service, backend and transport.
-        #[cfg(feature = "quic")]
-        if let Ok(network) = self.network() {
-            network.refuse_clients();
         }
     }
 }
@@ -274,7 +239,7 @@ impl<S: ?Sized> Drop for Node<S> {
 impl<S: fmt::Debug + ?Sized> fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node")
-            .field("backend", &self.backend)
+            .field("backend", &self.shared.backend)
             .field("state", &&self.state)
             .finish()
     }

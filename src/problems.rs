@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::SystemTime;
 
 use quorate_replicator::limits::SESSIONS_MAX;
-use quorate_replicator::{BackupMetrics, Metrics, Problem, Backend, Status, Transport, Voting};
+use quorate_replicator::{Backend, BackupMetrics, Metrics, Problem, Status, Transport, Voting};
 use quorate_shard::{Shards, StateLimit};
 
 use crate::disk_shortage;
@@ -96,7 +96,7 @@ pub(crate) struct Problems {
 impl Problems {
     /// Returns at most one problem of each kind, those that block writes first.
     pub(crate) fn find(&self, status: &Status) -> Vec<Problem> {
-        let (shards, metrics) = (self.shards.as_ref(), self.backend.metrics());
+        let (shards, metrics) = (self.shards.as_ref(), self.backend.admin().metrics());
         let observed = [
             shards.and_then(moves),
             shards.and_then(|shards| state(&shards.state_limits())),

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use quorate::{BackupHead, BackupRequest, BackupSource, Consistency, Backend};
+use quorate::{BackupHead, BackupRequest, BackupSource, Consistency, Replicator};
 use quorate_objects::StoreError;
 use tokio::task::{JoinError, JoinSet};
 
@@ -67,7 +67,7 @@ impl Repository {
     /// that were written.
     pub async fn backup(
         &self,
-        node: &dyn Backend,
+        node: &dyn Replicator,
         options: &BackupOptions,
     ) -> Result<Created, BackupError> {
         let mut lease = Lease::acquire(self, BACKUP).await?;
@@ -78,7 +78,7 @@ impl Repository {
 
     async fn create(
         &self,
-        node: &dyn Backend,
+        node: &dyn Replicator,
         options: &BackupOptions,
         lease: &mut Lease<'_>,
     ) -> Result<Created, BackupError> {
@@ -89,7 +89,7 @@ impl Repository {
         let groups = previous.iter().flat_map(|previous| &previous.head.groups);
         let positions = groups.map(|group| group.position).collect();
         let request = BackupRequest { consistency: options.consistency, previous: positions };
-        let mut source = node.backup(request, options.within).await?;
+        let mut source = node.admin().backup(request, options.within).await?;
         let (owner, mut manifest) = (Owner::of_source(&*source), Manifest::new(&*source));
         if let Some(previous) = &previous {
             owner.check(&self.store, previous)?;

@@ -210,7 +210,7 @@ impl<S> Worker<S> {
         let within = self.retry_after().max(WITHIN_MIN);
         let options = BackupOptions { unless_running: true, within, ..BackupOptions::default() };
         let began = Instant::now();
-        let created = self.repository.backup(&**self.node.backend(), &options).await;
+        let created = self.repository.backup(self.node.replicator().as_ref(), &options).await;
         // The chunks of failed backups can fill the location. Those of the first failure stay, so
         // that the next attempt continues from them.
         let fails_again =
@@ -235,7 +235,7 @@ impl<S> Worker<S> {
             self.node.ready(READY_TIMEOUT).await.map_err(BackupSourceError::new)?;
         }
         let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-        let source = self.node.backend().backup(request, READY_TIMEOUT).await?;
+        let source = self.node.backend().admin().backup(request, READY_TIMEOUT).await?;
         Ok(Owner::of_source(&*source))
     }
 

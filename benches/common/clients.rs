@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Consistency, Decision, Frame, FrameId, ProposeError, Backend, SessionId, ShardKey, Signer,
+    Backend, Consistency, Decision, Frame, FrameId, ProposeError, SessionId, ShardKey, Signer,
 };
 use tokio::task::JoinSet;
 
@@ -70,8 +70,7 @@ impl Clients {
         call: Call,
     ) -> Self {
         let mut opening = JoinSet::new();
-        for (client, (backend, shard)) in (0..).zip(targets.iter().cycle().take(count).cloned())
-        {
+        for (client, (backend, shard)) in (0..).zip(targets.iter().cycle().take(count).cloned()) {
             opening.spawn(async move {
                 let signer = backend.signer().expect("the system has a random source");
                 let session = match &signer {
@@ -141,11 +140,8 @@ impl Client {
                 decisions.into_iter().for_each(|decision| accepted(Ok(decision)));
             }
             Call::Read => {
-                let read = self.backend.read_barrier(
-                    &self.shard,
-                    Consistency::Linearizable,
-                    CALL_TIMEOUT,
-                );
+                let read =
+                    self.backend.read_barrier(&self.shard, Consistency::Linearizable, CALL_TIMEOUT);
                 read.await.expect("the call succeeds");
             }
         }

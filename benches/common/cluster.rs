@@ -12,7 +12,7 @@ use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Driver, Durability, GroupId, NodeId, Backend, Session, ShardKey, StateMachine,
+    Backend, Driver, Durability, GroupId, NodeId, Session, ShardKey, StateMachine,
 };
 use tempfile::TempDir;
 

@@ -12,6 +12,7 @@
 mod bare;
 #[path = "../common/mod.rs"]
 mod common;
+mod replicator;
 mod table;
 
 use criterion::{BenchmarkGroup, BenchmarkId, Criterion, Throughput, measurement::WallTime};
@@ -60,6 +61,7 @@ fn main() {
             cluster(&mut criterion, &runtime, &mut table, driver, spec);
         }
     }
+    replicator::propose(&mut criterion, &runtime);
     bare_map(&mut criterion, &mut table);
     criterion.final_summary();
     table.print();

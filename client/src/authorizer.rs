@@ -9,8 +9,8 @@
 //! Both wrappers implement every method of their trait, which a lint enforces. A new kind of
 //! request therefore reaches the node only through a method that states the right that it needs.
 
-mod reads;
 mod backend;
+mod reads;
 mod rights;
 mod status;
 mod subscription;
@@ -21,15 +21,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::own_disk::Answer;
-use quorate_replicator::{ReadError, Backend, Session, ShardKey};
+use quorate_replicator::{Backend, ReadError, Session, ShardKey};
 use quorate_shard::access::{Caller, Denial, Right};
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::{Kv, Shards};
 use quorate_state::database::Queries;
 
 use crate::account::Account;
-pub(crate) use reads::{AuthorizedReads, Barrier};
 pub(crate) use backend::AuthorizedBackend;
+pub(crate) use reads::{AuthorizedReads, Barrier};
 use rights::{Need, Rights, STATUS, read_error};
 pub(crate) use status::redact;
 

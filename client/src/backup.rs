@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use quorate_replicator::{
-    BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError,
-    Backend,
+    Backend, BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError,
 };
 use quorate_transport_network::LaneSender;
 use serde::de::DeserializeOwned;
@@ -34,7 +33,7 @@ pub(crate) async fn serve(
     let mut send = async |messages| {
         timeout(STALL_TIMEOUT, sender.send(messages)).await.map_err(ended)?.map_err(ended)
     };
-    let begun = backend.backup(request, within.min(TIMEOUT_MAX)).await;
+    let begun = backend.admin().backup(request, within.min(TIMEOUT_MAX)).await;
     let head = protocol::answer(0, &begun.as_ref().map(|source| source.head()));
     send(head).await?;
     let Ok(mut source) = begun else { return Ok(()) };

@@ -1,5 +1,7 @@
 //! The public client.
 
+mod shared;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +9,10 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use quorate_events::EventStore;
 use quorate_lock::Locks;
-use quorate_replicator::{Event, NodeId, Backend, Session, ShardKey, Status};
+use quorate_replicator::{
+    AdminError, Backend, Bytes, Cursor, Decision, Event, NodeId, Proposal, Replicator, Session,
+    SessionError, ShardKey, Status,
+};
 use quorate_shard::Kv;
 use quorate_shard::access::Access;
 use quorate_shard::access::ROOT;
@@ -23,6 +28,7 @@ use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use self::shared::Shared;
 use crate::config::ClientConfig;
 use crate::confirm::Validators;
 use crate::error::ClientError;
@@ -34,9 +40,6 @@ use crate::signing_key;
 use crate::timelines::Timelines;
 use crate::transport::Network;
 use crate::trust::Trust;
-
-/// How long `close` waits for the end of locks or of a session, which expire otherwise.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client of a remote cluster.
 ///
@@ -60,12 +63,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Client {
     network: Arc<Network>,
-    remote: Arc<Remote>,
+    shared: Arc<Shared>,
     kv: Kv,
-    locks: Locks,
     event_store: EventStore,
-    /// `None` unless the nodes have a custom state machine.
-    database: Option<Arc<database::Link>>,
 }
 
 impl Client {
@@ -87,7 +87,7 @@ impl Client {
         let client = Self::connect_as(identity, config).await?;
         let network = Arc::clone(&client.network);
         let reload = move || network.reload_identity(load()?);
-        client.remote.links().spawn(renewals.follow("the client", reload));
+        client.shared.remote.links().spawn(renewals.follow("the client", reload));
         Ok(client)
     }
 
@@ -190,28 +190,67 @@ impl Client {
                 Kv::with_reads(Arc::new(session), Arc::clone(&remote) as _).known_as(&principal);
             database = Some(Arc::new(database::Link { kv, queries: Arc::clone(&remote) as _ }));
         }
-        Ok(Self { network, remote, kv, locks, event_store, database })
+        let session = Session::new(Arc::clone(&remote) as _).map_err(ClientError::Random)?;
+        let shared = Arc::new(Shared { remote, session, locks, database });
+        Ok(Self { network, shared, kv, event_store })
     }
 
-    /// Returns a backend with the same contract as that of an embedded node.
+    /// Returns the replicator, which has the same contract as that of an embedded node, and keeps
+    /// the client connected. Its status describes the connected node.
+    pub fn replicator(&self) -> Arc<dyn Replicator> {
+        Arc::clone(&self.shared) as _
+    }
+
+    /// Returns a payload to [`propose`](Self::propose). This is [`Proposal::new`].
+    pub fn frame(&self, namespace: &ShardKey, payload: impl Into<Bytes>) -> Proposal {
+        Proposal::new(namespace, payload)
+    }
+
+    /// Proposes a payload, and waits for its decision.
     ///
-    /// [`pinned`](Backend::pinned) is unavailable, and [`status`](Backend::status) describes
-    /// the connected node.
+    /// After [`Decision::Timeout`], pass the same proposal again: it is applied at most once.
+    ///
+    /// # Errors
+    ///
+    /// As [`Replicator::propose`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the outcome unknown, as a timeout does.
+    pub async fn propose(&self, proposal: &Proposal) -> Result<Decision, SessionError> {
+        self.shared.session.decide_proposal(proposal).await
+    }
+
+    /// Lets all nodes forget the frames up to `cursor`, which `Stateless` keeps until then.
+    ///
+    /// # Errors
+    ///
+    /// As [`Admin::release`](quorate_replicator::Admin::release).
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown which groups release their frames.
+    pub async fn release(&self, cursor: &Cursor) -> Result<(), AdminError> {
+        self.replicator().release(cursor).await
+    }
+
+    /// Returns the layer below the [replicator](Self::replicator), for a caller that numbers its
+    /// own frames.
     pub fn backend(&self) -> Arc<dyn Backend> {
-        Arc::clone(&self.remote) as _
+        Arc::clone(&self.shared.remote) as _
     }
 
     /// Returns the key-value interface, which uses one session of this client.
     ///
     /// A cluster with a custom state machine refuses its calls, and those of all services built on
-    /// it. Propose to such a machine with a [`session`](Self::session).
+    /// it. Use [`propose`](Self::propose) for such a machine.
     pub fn kv(&self) -> &Kv {
         &self.kv
     }
 
     /// Returns the lock service, which uses its own session.
     pub fn locks(&self) -> &Locks {
-        &self.locks
+        &self.shared.locks
     }
 
     /// Returns the event store, which shares the session of [`kv`](Self::kv).
@@ -230,7 +269,7 @@ impl Client {
     ///
     /// Keep the client: dropping it closes all its handles.
     pub fn database<D: Database>(&self, namespace: &ShardKey) -> database::Handle<D> {
-        database::Handle::new(self.database.clone(), namespace)
+        database::Handle::new(self.shared.database.clone(), namespace)
     }
 
     /// Runs `handler` for the [effects](Emits) of `T`, until the client is closed.
@@ -268,7 +307,8 @@ impl Client {
         handler: impl EffectHandler<T::Effect>,
         stop: impl Future<Output = ()>,
     ) -> Result<(), quorate_replicator::Error> {
-        run_effects_until::<T>((self.kv.clone(), self.locks.clone()), handler, drop, stop).await
+        run_effects_until::<T>((self.kv.clone(), self.shared.locks.clone()), handler, drop, stop)
+            .await
     }
 
     /// Returns the versions of the cluster's replicated types.
@@ -315,7 +355,7 @@ impl Client {
     /// Returns the addresses of the configured nodes, or with [seeds](ClientConfig::seeds), those
     /// of the members.
     pub fn nodes(&self) -> BTreeMap<NodeId, String> {
-        self.remote.links().addresses()
+        self.shared.remote.links().addresses()
     }
 
     /// Returns the status or the connection error of [each node](Self::nodes), ordered by node id.
@@ -326,7 +366,8 @@ impl Client {
     pub async fn statuses(&self, within: Duration) -> Vec<(NodeId, Result<Status, String>)> {
         let mut asked = JoinSet::new();
         for (node, address) in self.nodes() {
-            let (network, stated) = (Arc::clone(&self.network), self.remote.links().stated());
+            let (network, stated) =
+                (Arc::clone(&self.network), self.shared.remote.links().stated());
             asked.spawn(async move {
                 let events = broadcast::Sender::<Event>::new(1);
                 let opening = Link::open(&network, Some(node), &address, events, &stated);
@@ -353,19 +394,7 @@ impl Client {
     ///
     /// Cancel safe: call it again to wait until the connection is closed.
     pub async fn close(&self) {
-        self.locks.close(CLOSE_TIMEOUT).await;
-        if let Some(database) = &self.database {
-            // Otherwise the session ends when it has been idle for long enough.
-            let _ = database.kv.session().close(CLOSE_TIMEOUT).await;
-        }
-        self.remote.links().close();
-        self.network.close().await;
-    }
-}
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        // This also closes the replicators that were handed out.
-        self.remote.links().close();
+        // Only a node can fail to close.
+        let _ = self.shared.close().await;
     }
 }

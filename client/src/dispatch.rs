@@ -13,7 +13,7 @@ use futures_util::future::{BoxFuture, Either, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::own_disk::Answer;
-use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Backend, ShardKey};
+use quorate_replicator::{Backend, Consistency, Decision, GroupId, ProposeError, ShardKey};
 use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};
 use quorate_state::database::Queries;
 use quorate_transport_network::{LaneReceiver, LaneSender};
@@ -433,7 +433,7 @@ impl Dispatcher {
                 messages
             }
             Request::MemberBatches { group, after } => {
-                protocol::answer(number, &backend.member_batches(group, after).await)
+                protocol::answer(number, &backend.admin().member_batches(group, after).await)
             }
             Request::Decision { shard, id } => {
                 protocol::answer(number, &backend.decision(&shard, id, within).await)
@@ -493,7 +493,7 @@ impl Dispatcher {
             ),
             Request::HasOperators => protocol::answer(number, &self.operator.is_required()),
             Request::Transfer { group, to } => {
-                protocol::answer(number, &backend.transfer(group, to, within).await)
+                protocol::answer(number, &backend.admin().transfer(group, to, within).await)
             }
             Request::ProtocolVersions => {
                 let groups = backend.status().groups;
@@ -516,13 +516,18 @@ impl Dispatcher {
                 // members.
                 protocol::answer(
                     number,
-                    &backend.compare_state(group, within.mul_f32(0.9)).await,
+                    &backend.admin().compare_state(group, within.mul_f32(0.9)).await,
                 )
             }
-            Request::HistoryId => protocol::answer(number, &backend.history_id(within).await),
+            Request::HistoryId => {
+                protocol::answer(number, &backend.admin().history_id(within).await)
+            }
             Request::Capabilities => protocol::answer(number, &backend.status().capabilities),
             Request::Campaign { group } => {
-                protocol::answer(number, &backend.campaign(group, within).await)
+                protocol::answer(number, &backend.admin().campaign(group, within).await)
+            }
+            Request::Release { cursor } => {
+                protocol::answer(number, &backend.admin().release(&cursor, within).await)
             }
             Request::Watch
             | Request::Subscribe { .. }

@@ -10,8 +10,8 @@
 //!                 +-- subscriptions: a lane each
 //! ```
 //!
-//! 1. **Same contract.** [`Client::backend`] is a
-//!    [`Backend`](quorate_replicator::Backend), and [`Client::kv`] is the same
+//! 1. **Same contract.** [`Client::replicator`] is a
+//!    [`Replicator`](quorate_replicator::Replicator), and [`Client::kv`] is the same
 //!    [`Kv`](quorate_shard::Kv) as on an embedded node. Code that uses them works with both.
 //! 2. **Failover.** If a node is lost, closed or faulted, the client retries on another one within
 //!    the call's deadline. It keeps the frame id, so nothing is applied twice.

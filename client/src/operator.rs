@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{AdminError, MemberChange, Backend};
+use quorate_replicator::{AdminError, Backend, MemberChange};
 use quorate_shard::access::Denial;
 use quorate_transport_network::Lane;
 
@@ -54,8 +54,8 @@ impl Operator {
         let within =
             if is_approval { within - (within / 10).min(Duration::from_secs(1)) } else { within };
         match self {
-            Self::NotRequired => authorized.change_members(change, within).await,
-            Self::Yes(node) => node.change_members(change, within).await,
+            Self::NotRequired => authorized.admin().change_members(change, within).await,
+            Self::Yes(node) => node.admin().change_members(change, within).await,
             Self::No => {
                 let denial = Denial::forbidden("the key of this client is not in node.operators");
                 Err(AdminError::Refused { reason: denial.to_string() })

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quorate_certificate::FrameProofs;
-use quorate_replicator::{Decision, GroupId, Backend};
+use quorate_replicator::{Backend, Decision, GroupId};
 use tokio::sync::OnceCell;
 
 use crate::protocol::{self, Height, SENT_HEIGHT_BYTES_MAX, SENT_HEIGHTS_MAX};
@@ -75,7 +75,7 @@ impl Proofs {
         };
         let (group, index) = key;
         let made = cell.get_or_try_init(async || {
-            let decided = self.backend.decided(group, index).await;
+            let decided = self.backend.admin().decided(group, index).await;
             let decided = decided.map_err(|error| error.to_string())?;
             let frames = FrameProofs::new(&decided.body).ok_or("the batch has no frames")?;
             let height = Height { group, index, head: decided.head, proof: decided.proof };

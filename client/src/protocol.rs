@@ -182,8 +182,8 @@ pub(crate) enum Request {
     CompareState {
         group: GroupId,
     },
-    /// Like [`Request::Subscribe`], but leaves out [void](quorate_replicator::Outcomes::void)
-    /// frames.
+    /// Like [`Request::Subscribe`], for a handler that
+    /// [needs void marks](quorate_replicator::Handler::needs_void_marks).
     SubscribeWithoutVoids {
         scope: Scope,
         from: Cursor,
@@ -198,6 +198,10 @@ pub(crate) enum Request {
     },
     /// Asks whether the node names operators.
     HasOperators,
+    /// Lets the nodes forget the frames that they keep, up to a cursor.
+    Release {
+        cursor: Cursor,
+    },
 }
 
 /// The header and certificate of a decided batch.

@@ -11,12 +11,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_replicator::{
-    AdminError, BackupRequest, BackupSource, BackupSourceError, Capabilities, CloseError,
-    Consistency, Cursor, DecidedBatch, Decision, ErrorKind, Event, EventStream, Frame, FrameId,
-    FrameRole, GroupId, Handler, Health, HistoryId, MemberChange, NodeId, Pinned, Position,
-    ProposeError, ReadError, Backend, Scope, ShardKey, Signer, Status, SubscribeError,
+    Admin, AdminError, Backend, BackupRequest, BackupSource, BackupSourceError, Capabilities,
+    CloseError, Consistency, Cursor, DecidedBatch, Decision, ErrorKind, Event, EventStream, Frame,
+    FrameId, FrameRole, GroupId, Handler, Health, HistoryId, MemberChange, NodeId, Pinned,
+    Position, ProposeError, ReadError, Reply, Scope, ShardKey, Signer, Status, SubscribeError,
     Subscription, Tolerance,
 };
+use quorate_shard::Outcome;
 use serde::de::DeserializeOwned;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinHandle;
@@ -39,6 +40,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// A forwarded proposal that has waited this long in vain makes the client try another node.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The shortest first try of a proposal. It leaves time for an election.
+const FIRST_TRY_MIN: Duration = Duration::from_secs(2);
 
 /// How long the client waits for a leader with a full disk to hand over leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -648,10 +652,6 @@ impl Backend for Remote {
         subscribe::subscribe(Arc::clone(&self.links), scope, group, from, handler).await
     }
 
-    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
-        crate::history_id::of_cluster(&self.links, within).await
-    }
-
     async fn read_barrier(
         &self,
         shard: &ShardKey,
@@ -659,31 +659,6 @@ impl Backend for Remote {
         within: Duration,
     ) -> Result<Position, ReadError> {
         self.read(Request::Barrier { shard: shard.clone(), level }, within).await
-    }
-
-    /// Returns the connected node's answer unverified. `quorate-certificate` can verify it.
-    async fn member_batches(
-        &self,
-        group: GroupId,
-        after: u64,
-    ) -> Result<Vec<DecidedBatch>, ReadError> {
-        self.read(Request::MemberBatches { group, after }, MEMBER_BATCHES_TIMEOUT).await
-    }
-
-    /// Always fails: only nodes have checkpoints.
-    async fn pinned(&self, _shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        match self.links.is_closed() {
-            true => Err(ReadError::Closed),
-            false => Err(ReadError::NoCheckpoint),
-        }
-    }
-
-    async fn backup(
-        &self,
-        request: BackupRequest,
-        within: Duration,
-    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
-        backup::begin(&self.links, request, within).await
     }
 
     fn group(&self, shard: &ShardKey) -> GroupId {
@@ -724,6 +699,37 @@ impl Backend for Remote {
         self.trust.as_ref().map_or(Ok(None), |trust| trust.signer(self.groups))
     }
 
+    async fn close(&self) -> Result<(), CloseError> {
+        self.links.close();
+        self.network.close().await;
+        Ok(())
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+
+    fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
+        // The replies of a custom state machine are its own.
+        if self.marks_proposals { None } else { Outcome::of(frame, reply).refusal() }
+    }
+
+    /// A client leaves a node that is cut off only after a timeout, so a call needs several tries.
+    fn first_try(&self, within: Duration) -> Duration {
+        (within / 4).max(FIRST_TRY_MIN).min(within)
+    }
+
+    fn now(&self) -> std::time::Instant {
+        Instant::now().into_std()
+    }
+}
+
+#[async_trait]
+impl Admin for Remote {
+    async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
+        self.administrate(Request::Release { cursor: cursor.clone() }, within).await
+    }
+
     async fn change_members(
         &self,
         change: MemberChange,
@@ -749,6 +755,26 @@ impl Backend for Remote {
         self.administrate(Request::CompareState { group }, within).await
     }
 
+    async fn backup(
+        &self,
+        request: BackupRequest,
+        within: Duration,
+    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
+        backup::begin(&self.links, request, within).await
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        crate::history_id::of_cluster(&self.links, within).await
+    }
+
+    /// Always fails: only nodes have checkpoints.
+    async fn pinned(&self, _shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
+        match self.links.is_closed() {
+            true => Err(ReadError::Closed),
+            false => Err(ReadError::NoCheckpoint),
+        }
+    }
+
     /// Streams the events of the connected node, and continues after a failover.
     fn events(&self) -> EventStream {
         let (links, events) = (Arc::clone(&self.links), self.links.events());
@@ -765,10 +791,13 @@ impl Backend for Remote {
         }))
     }
 
-    async fn close(&self) -> Result<(), CloseError> {
-        self.links.close();
-        self.network.close().await;
-        Ok(())
+    /// Returns the connected node's answer unverified. `quorate-certificate` can verify it.
+    async fn member_batches(
+        &self,
+        group: GroupId,
+        after: u64,
+    ) -> Result<Vec<DecidedBatch>, ReadError> {
+        self.read(Request::MemberBatches { group, after }, MEMBER_BATCHES_TIMEOUT).await
     }
 }
 

@@ -9,8 +9,8 @@ use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
-    Accepted, AdminError, BackupSourceError, Consistency, Cursor, GroupId, Handler, HandlerError,
-    Health, NodeId, ReadError, Backend, Scope, Status,
+    Accepted, AdminError, Backend, BackupSourceError, Consistency, Cursor, GroupId, Handler,
+    HandlerError, Health, NodeId, ReadError, Scope, Status,
 };
 use quorate_shard::Shards;
 use quorate_shard::kv::KvReadError;
@@ -157,18 +157,16 @@ impl Service {
                 Request::ProtocolVersions | Request::MemberData | Request::Problems => {
                     protocol::answer(call.number, &[(); 0])
                 }
-                Request::ChangeMembers(_) | Request::Transfer { .. } | Request::Campaign { .. } => {
-                    match self.admit(call.within / 2).await {
-                        Ok(()) => return Ok(Some(call)),
-                        Err(reason) => {
-                            let reason = format!("{reason}; try again or ask another node");
-                            protocol::answer(
-                                call.number,
-                                &Err::<(), _>(AdminError::Refused { reason }),
-                            )
-                        }
+                Request::ChangeMembers(_)
+                | Request::Transfer { .. }
+                | Request::Campaign { .. }
+                | Request::Release { .. } => match self.admit(call.within / 2).await {
+                    Ok(()) => return Ok(Some(call)),
+                    Err(reason) => {
+                        let reason = format!("{reason}; try again or ask another node");
+                        protocol::answer(call.number, &Err::<(), _>(AdminError::Refused { reason }))
                     }
-                }
+                },
                 Request::Get { options, .. }
                 | Request::Scan { options, .. }
                 | Request::Query { options, .. }
@@ -213,7 +211,7 @@ impl Service {
     fn public_status(&self) -> Status {
         let mut status = self.backend.status();
         status.health = self.life.health(status.health);
-        redact(status, false, self.backend.metrics().groups.iter().any(|it| it.is_faulted))
+        redact(status, false, self.backend.admin().metrics().groups.iter().any(|it| it.is_faulted))
     }
 
     async fn admit(&self, within: Duration) -> Result<(), &'static str> {
@@ -270,7 +268,7 @@ impl Service {
         sender: &mut LaneSender,
         receiver: &mut LaneReceiver,
     ) -> Result<(), LaneEnd> {
-        let mut events = backend.events();
+        let mut events = backend.admin().events();
         let mut ticks = tokio::time::interval(STATUS_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stage = self.life.stage();
@@ -507,8 +505,22 @@ impl FrameSender {
 
 #[async_trait]
 impl Handler for FrameSender {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
-        self.send_batch(SubscriptionMessage::Batch(batch.to_vec())).await
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
+        let message = match replies {
+            // The lane's task reports the progress.
+            _ if batch.is_empty() => return Ok(()),
+            Some(replies) => {
+                let replied = batch.iter().cloned().zip(replies.iter().cloned());
+                SubscriptionMessage::Replied(replied.collect())
+            }
+            None => SubscriptionMessage::Batch(batch.to_vec()),
+        };
+        self.send_batch(message).await
     }
 
     fn wants_replies(&self) -> bool {
@@ -517,14 +529,5 @@ impl Handler for FrameSender {
 
     fn needs_void_marks(&self) -> bool {
         self.wanted == Wanted::WithoutVoids
-    }
-
-    async fn handle_with_replies(
-        &self,
-        batch: &[Accepted],
-        replies: &[Bytes],
-    ) -> Result<(), HandlerError> {
-        let replied = batch.iter().cloned().zip(replies.iter().cloned());
-        self.send_batch(SubscriptionMessage::Replied(replied.collect())).await
     }
 }

@@ -56,8 +56,11 @@ pub(crate) async fn subscribe(
     from: Cursor,
     handler: Arc<dyn Handler>,
 ) -> Result<Subscription, SubscribeError> {
-    let wanted =
-        Wanted { scope, replies: handler.wants_replies(), needs_void_marks: handler.needs_void_marks() };
+    let wanted = Wanted {
+        scope,
+        replies: handler.wants_replies(),
+        needs_void_marks: handler.needs_void_marks(),
+    };
     let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
     let mut first = loop {
         let link = links.current(deadline).await.map_err(|no_link| match no_link {
@@ -283,10 +286,7 @@ impl Runner {
     async fn run(self, first: FrameReceiver) {
         let mut cancelled = self.control.cancelled.subscribe();
         let end = tokio::select! {
-            end = AssertUnwindSafe(self.follow(first)).catch_unwind() => {
-                let Err(end) = end.unwrap_or_else(|_| Err(self.failed("the handler panicked")));
-                end
-            }
+            Err(end) = self.guarded(self.follow(first)) => end,
             () = self.links.closed() => {
                 SubscriptionEnd::Cancelled { cursor: self.control.cursor() }
             }
@@ -295,11 +295,31 @@ impl Runner {
                 SubscriptionEnd::Cancelled { cursor: self.control.cursor() }
             }
         };
+        let end = match end {
+            // The client has closed, unless the subscription is cancelled. The handler may flush on
+            // this last call.
+            SubscriptionEnd::Cancelled { ref cursor } => tokio::select! {
+                biased;
+                _ = cancelled.wait_for(|cancelled| *cancelled) => None,
+                last = self.guarded(self.call(&[], None, cursor.clone())) => last.err(),
+            }
+            .unwrap_or(end),
+            end => end,
+        };
         if !matches!(end, SubscriptionEnd::Cancelled { .. }) {
             let (scope, cause) = (&self.wanted.scope, end.to_string());
             tracing::warn!(?scope, ?cause, "a subscription has ended");
         }
         self.control.ended.send_replace(Some(end));
+    }
+
+    /// Turns a panic of the handler into the end of the subscription.
+    async fn guarded<T>(
+        &self,
+        calls: impl Future<Output = Result<T, SubscriptionEnd>>,
+    ) -> Result<T, SubscriptionEnd> {
+        let outcome = AssertUnwindSafe(calls).catch_unwind().await;
+        outcome.unwrap_or_else(|_| Err(self.failed("the handler panicked")))
     }
 
     /// Handles frames, across failovers, until the subscription ends.

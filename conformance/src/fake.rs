@@ -1,14 +1,15 @@
-//! A fake [`Backend`], for tests of code that calls one.
+//! A fake [`Replicator`] and [`Backend`], for tests of code that calls one.
 //!
 //! A test implements [`Script`] with the responses that it cares about, and [`FakeReplicator`]
 //! supplies the others. The fake does not enforce the contract, so a script may violate it.
 //!
 //! ```
+//! use std::sync::Arc;
 //! use std::time::Duration;
 //!
 //! use async_trait::async_trait;
 //! use quorate_conformance::fake::{FakeReplicator, Script};
-//! use quorate_replicator::{Decision, Frame, ProposeError, Session};
+//! use quorate_replicator::{Decision, Frame, ProposeError, Replicator};
 //!
 //! #[derive(Debug)]
 //! struct FullDisk;
@@ -20,13 +21,12 @@
 //!     }
 //! }
 //!
-//! let session = Session::new(FakeReplicator::new(FullDisk))?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! let replicator: Arc<dyn Replicator> = FakeReplicator::new(FullDisk);
 //! ```
 
 use std::ops::Deref;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
@@ -34,22 +34,38 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use futures_core::Stream;
 use quorate_replicator::{
-    AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
-    DecidedBatch, Decision, Durability, Event, EventStream, Frame, FrameId, GroupId, Handler,
-    Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
-    Backend, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Admin, AdminError, Backend, BackupRequest, BackupSource, BackupSourceError, CloseError,
+    Consistency, Cursor, DecidedBatch, Decision, Durability, ErrorKind, Event, EventStream, Frame,
+    FrameId, GroupId, Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position,
+    Proposal, ProposeError, ReadError, Replicator, Reply, Scope, Session, SessionError, ShardKey,
+    Signer, Status, SubscribeError, Subscription,
 };
 
-/// A [`Backend`] that responds as its [`Script`] specifies.
+/// A [`Replicator`] and [`Backend`] that responds as its [`Script`] specifies.
 ///
 /// It dereferences to the script, so a test can inspect and change the script while it runs.
 #[derive(Debug)]
-pub struct FakeReplicator<S>(S);
+pub struct FakeReplicator<S> {
+    script: Arc<S>,
+    /// Numbers the proposals. Its backend is another fake with the same script.
+    session: OnceLock<Session>,
+}
 
 impl<S: Script> FakeReplicator<S> {
     /// Returns a replicator that follows `script`.
     pub fn new(script: S) -> Arc<Self> {
-        Arc::new(Self(script))
+        Self::sharing(Arc::new(script))
+    }
+
+    fn sharing(script: Arc<S>) -> Arc<Self> {
+        Arc::new(Self { script, session: OnceLock::new() })
+    }
+
+    fn session(&self) -> &Session {
+        self.session.get_or_init(|| {
+            let backend = Self::sharing(Arc::clone(&self.script));
+            Session::new(backend).expect("the system has a random source")
+        })
     }
 }
 
@@ -57,21 +73,22 @@ impl<S> Deref for FakeReplicator<S> {
     type Target = S;
 
     fn deref(&self) -> &S {
-        &self.0
+        &self.script
     }
 }
 
 /// The responses of a [`FakeReplicator`].
 ///
-/// Each method answers the [`Backend`] method of the same name. Unless it is overridden, it
-/// forwards to [`inner`](Self::inner), or returns the documented default if there is none.
+/// Each method answers the method of [`Backend`] or [`Admin`] with the same name. Unless it is
+/// overridden, it forwards to [`inner`](Self::inner), or returns the documented default if there is
+/// none. [`propose`](Self::propose) also gets the frames that open sessions.
 ///
 /// # Cancel safety
 ///
 /// The defaults are as cancel safe as the methods that they call.
 #[async_trait]
 pub trait Script: fmt::Debug + Send + Sync + 'static {
-    /// Returns the replicator that the script wraps, if any.
+    /// Returns the backend that the script wraps, if any.
     fn inner(&self) -> Option<&dyn Backend> {
         None
     }
@@ -126,13 +143,13 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
 
     /// Defaults to [`ReadError::NoCheckpoint`].
     async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        self.inner().ok_or(ReadError::NoCheckpoint)?.pinned(shard).await
+        self.inner().ok_or(ReadError::NoCheckpoint)?.admin().pinned(shard).await
     }
 
     /// Defaults to success.
     async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
         let Some(inner) = self.inner() else { return Ok(()) };
-        inner.checkpoint(within).await
+        inner.admin().checkpoint(within).await
     }
 
     /// Defaults to an error.
@@ -142,7 +159,7 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
         within: Duration,
     ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
         let inner = self.inner().ok_or_else(|| BackupSourceError::new("the fake has no data"))?;
-        inner.backup(request, within).await
+        inner.admin().backup(request, within).await
     }
 
     /// Defaults to group 0.
@@ -163,7 +180,7 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
 
     /// Defaults to [`ReadError::NoProof`].
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
-        self.inner().ok_or_else(no_proof)?.decided(group, index).await
+        self.inner().ok_or_else(no_proof)?.admin().decided(group, index).await
     }
 
     /// Defaults to [`ReadError::NoProof`].
@@ -172,7 +189,7 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
         group: GroupId,
         after: u64,
     ) -> Result<Vec<DecidedBatch>, ReadError> {
-        self.inner().ok_or_else(no_proof)?.member_batches(group, after).await
+        self.inner().ok_or_else(no_proof)?.admin().member_batches(group, after).await
     }
 
     /// Defaults to [`AdminError::Unsupported`].
@@ -181,7 +198,7 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
         change: MemberChange,
         within: Duration,
     ) -> Result<(), AdminError> {
-        self.inner().ok_or_else(unsupported)?.change_members(change, within).await
+        self.inner().ok_or_else(unsupported)?.admin().change_members(change, within).await
     }
 
     /// Defaults to [`AdminError::Unsupported`].
@@ -191,18 +208,28 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
         to: NodeId,
         within: Duration,
     ) -> Result<(), AdminError> {
-        self.inner().ok_or_else(unsupported)?.transfer(group, to, within).await
+        self.inner().ok_or_else(unsupported)?.admin().transfer(group, to, within).await
     }
 
     /// Defaults to [`AdminError::Unsupported`].
     async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        self.inner().ok_or_else(unsupported)?.campaign(group, within).await
+        self.inner().ok_or_else(unsupported)?.admin().campaign(group, within).await
+    }
+
+    /// Defaults to [`AdminError::Unsupported`].
+    async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
+        self.inner().ok_or_else(unsupported)?.admin().release(cursor, within).await
+    }
+
+    /// Defaults to no refusal.
+    fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
+        self.inner()?.refusal(frame, reply)
     }
 
     /// Defaults to a stream that has ended.
     fn events(&self) -> EventStream {
         let Some(inner) = self.inner() else { return Box::pin(NoEvents) };
-        inner.events()
+        inner.admin().events()
     }
 
     /// Defaults to success.
@@ -216,7 +243,7 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
 #[deny(clippy::missing_trait_methods)]
 impl<S: Script> Backend for FakeReplicator<S> {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
-        self.0.propose(frame, within).await
+        self.script.propose(frame, within).await
     }
 
     async fn propose_many(
@@ -224,7 +251,7 @@ impl<S: Script> Backend for FakeReplicator<S> {
         frames: Vec<Frame>,
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
-        self.0.propose_many(frames, within).await
+        self.script.propose_many(frames, within).await
     }
 
     async fn decision(
@@ -233,7 +260,7 @@ impl<S: Script> Backend for FakeReplicator<S> {
         id: FrameId,
         within: Duration,
     ) -> Result<Decision, ReadError> {
-        self.0.decision(shard, id, within).await
+        self.script.decision(shard, id, within).await
     }
 
     async fn subscribe(
@@ -242,11 +269,7 @@ impl<S: Script> Backend for FakeReplicator<S> {
         from: Cursor,
         handler: Arc<dyn Handler>,
     ) -> Result<Subscription, SubscribeError> {
-        self.0.subscribe(scope, from, handler).await
-    }
-
-    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
-        self.0.inner().ok_or(ReadError::NoHistoryId)?.history_id(within).await
+        self.script.subscribe(scope, from, handler).await
     }
 
     async fn read_barrier(
@@ -255,59 +278,31 @@ impl<S: Script> Backend for FakeReplicator<S> {
         level: Consistency,
         within: Duration,
     ) -> Result<Position, ReadError> {
-        self.0.read_barrier(shard, level, within).await
-    }
-
-    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        self.0.pinned(shard).await
-    }
-
-    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
-        self.0.checkpoint(within).await
-    }
-
-    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        let inner = self
-            .0
-            .inner()
-            .ok_or_else(|| AdminError::Unsupported { driver: self.status().driver })?;
-        inner.compare_state(group, within).await
-    }
-
-    async fn backup(
-        &self,
-        request: BackupRequest,
-        within: Duration,
-    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
-        self.0.backup(request, within).await
+        self.script.read_barrier(shard, level, within).await
     }
 
     fn group(&self, shard: &ShardKey) -> GroupId {
-        self.0.group(shard)
+        self.script.group(shard)
     }
 
     fn status(&self) -> Status {
-        self.0.status()
+        self.script.status()
     }
 
     fn group_status(&self, group: GroupId) -> Option<quorate_replicator::GroupStatus> {
-        self.0.status().groups.into_iter().find(|status| status.group == group)
+        self.script.status().groups.into_iter().find(|status| status.group == group)
     }
 
     fn newest_protocol(&self) -> Option<u8> {
-        self.0.status().groups.iter().filter_map(|group| group.protocol).max()
+        self.script.status().groups.iter().filter_map(|group| group.protocol).max()
     }
 
     fn health(&self) -> Health {
-        self.0.status().health
-    }
-
-    fn metrics(&self) -> Metrics {
-        Metrics::default()
+        self.script.status().health
     }
 
     fn signer(&self) -> io::Result<Option<Signer>> {
-        self.0.signer()
+        self.script.signer()
     }
 
     // A script sees only the frames of calls that wait for its decision.
@@ -325,16 +320,28 @@ impl<S: Script> Backend for FakeReplicator<S> {
         None
     }
 
-    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
-        self.0.decided(group, index).await
+    async fn close(&self) -> Result<(), CloseError> {
+        self.script.close().await
     }
 
-    async fn member_batches(
-        &self,
-        group: GroupId,
-        after: u64,
-    ) -> Result<Vec<DecidedBatch>, ReadError> {
-        self.0.member_batches(group, after).await
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+
+    fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
+        self.script.refusal(frame, reply)
+    }
+
+    fn first_try(&self, within: Duration) -> Duration {
+        within
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl<S: Script> Admin for FakeReplicator<S> {
+    async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
+        self.script.release(cursor, within).await
     }
 
     async fn change_members(
@@ -342,7 +349,7 @@ impl<S: Script> Backend for FakeReplicator<S> {
         change: MemberChange,
         within: Duration,
     ) -> Result<(), AdminError> {
-        self.0.change_members(change, within).await
+        self.script.change_members(change, within).await
     }
 
     async fn transfer(
@@ -351,19 +358,94 @@ impl<S: Script> Backend for FakeReplicator<S> {
         to: NodeId,
         within: Duration,
     ) -> Result<(), AdminError> {
-        self.0.transfer(group, to, within).await
+        self.script.transfer(group, to, within).await
     }
 
     async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        self.0.campaign(group, within).await
+        self.script.campaign(group, within).await
+    }
+
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        let inner = self.script.inner().ok_or_else(unsupported)?;
+        inner.admin().compare_state(group, within).await
+    }
+
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        self.script.checkpoint(within).await
+    }
+
+    async fn backup(
+        &self,
+        request: BackupRequest,
+        within: Duration,
+    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
+        self.script.backup(request, within).await
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        self.script.inner().ok_or(ReadError::NoHistoryId)?.admin().history_id(within).await
+    }
+
+    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
+        self.script.pinned(shard).await
     }
 
     fn events(&self) -> EventStream {
-        self.0.events()
+        self.script.events()
+    }
+
+    fn metrics(&self) -> Metrics {
+        Metrics::default()
+    }
+
+    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
+        self.script.decided(group, index).await
+    }
+
+    async fn member_batches(
+        &self,
+        group: GroupId,
+        after: u64,
+    ) -> Result<Vec<DecidedBatch>, ReadError> {
+        self.script.member_batches(group, after).await
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl<S: Script> Replicator for FakeReplicator<S> {
+    async fn propose(&self, proposal: &Proposal) -> Result<Decision, SessionError> {
+        self.session().decide_proposal(proposal).await
+    }
+
+    async fn subscribe(
+        &self,
+        scope: Scope,
+        from: Cursor,
+        handler: Arc<dyn Handler>,
+    ) -> Result<Subscription, SubscribeError> {
+        self.script.subscribe(scope, from, handler).await
+    }
+
+    async fn read_barrier(
+        &self,
+        namespace: &ShardKey,
+        level: Consistency,
+        within: Duration,
+    ) -> Result<Position, ReadError> {
+        self.script.read_barrier(namespace, level, within).await
+    }
+
+    fn status(&self) -> Status {
+        self.script.status()
     }
 
     async fn close(&self) -> Result<(), CloseError> {
-        self.0.close().await
+        self.script.close().await
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
     }
 }
 

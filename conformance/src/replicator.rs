@@ -1,12 +1,14 @@
-//! A conformance suite that tests a driver through its [`Backend`].
+//! A conformance suite that tests a driver through its [`Backend`], and the [`Replicator`] above.
 //!
 //! [`replicator`] runs all cases. The suite supplies a [`StateMachine`] that records applied frames
 //! in a journal. After every case it compares the journals of all nodes: the order must be the
 //! same, each frame must appear once, and log time must never decrease.
 //!
 //! [`Backend`]: quorate_replicator::Backend
+//! [`Replicator`]: quorate_replicator::Replicator
 //! [`StateMachine`]: quorate_replicator::StateMachine
 
+mod applications;
 mod collector;
 mod cursors;
 mod factory;
@@ -18,6 +20,7 @@ mod reads;
 mod sessions;
 mod subscriptions;
 
+pub use applications::{handler_gets_a_last_call_at_a_close, repeated_proposal_is_applied_once};
 pub use cursors::{
     cursor_is_valid_at_every_node, history_id_tells_clusters_apart, quiet_handler_gets_the_cursor,
     stored_cursor_resumes_without_a_gap, unknown_group_is_refused,
@@ -33,8 +36,9 @@ pub use proposals::{
     a_late_frame_is_rejected_as_expired, a_long_reply_is_forgotten, a_reused_id_is_rejected,
     accepted_means_applied, concurrent_proposers_share_one_order,
     frame_of_an_ended_session_is_refused, frame_that_settles_itself_is_refused,
-    frames_of_one_call_keep_their_order, retried_frame_is_applied_once,
-    stalled_proposal_times_out_by_its_deadline, unsettled_serials_are_bounded,
+    frames_of_one_call_keep_their_order, payload_on_a_session_serial_is_refused,
+    retried_frame_is_applied_once, stalled_proposal_times_out_by_its_deadline,
+    unsettled_serials_are_bounded,
 };
 pub use reads::{
     barrier_covers_every_acknowledged_frame, decision_query_returns_the_original_answer,
@@ -99,5 +103,8 @@ crate::cases::cases! {
         cursor_is_valid_at_every_node,
         unknown_group_is_refused,
         history_id_tells_clusters_apart,
+        payload_on_a_session_serial_is_refused,
+        repeated_proposal_is_applied_once,
+        handler_gets_a_last_call_at_a_close,
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use quorate_engine::engine::EngineDriver;
-use quorate_replicator::{Driver, Env, GroupId, OpenError, Backend, StateMachine};
+use quorate_replicator::{Backend, Driver, Env, GroupId, OpenError, StateMachine};
 
 use crate::driver::Configured;
 use crate::offline::Offline;

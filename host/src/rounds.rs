@@ -46,6 +46,7 @@ use crate::rounds::spreads::{Groups, Spreads};
 use crate::threads::appliers::Appliers;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::{Consumer, Round};
+use crate::threads::parked::Parked;
 use crate::threads::runtime_time::RuntimeTime;
 use crate::threads::shared::Shared;
 use crate::threads::watchdog::Watchdog;
@@ -77,6 +78,7 @@ pub(crate) struct Rounds {
     pub(crate) appliers: Appliers,
     /// Calls for several groups that wait for the end of a job.
     pub(crate) spreads: Spreads,
+    pub(crate) parked: Parked,
     pub(crate) watchdog: Arc<Watchdog>,
     /// None on a node without peers.
     pub(crate) network: Option<Network>,
@@ -158,6 +160,10 @@ impl Rounds {
             }
         }
         self.update_members(now);
+        if !self.parked.is_empty() {
+            let awaits_space = self.shared.status_cache().awaits_space();
+            self.parked.wake(now, awaits_space);
+        }
         match self.ended {
             Some(_) => Round::Last,
             None => Round::Done { answers, next_within: self.next_within(now) },
@@ -185,6 +191,7 @@ impl Rounds {
             self.network.as_ref().and_then(Network::retry_at),
             flush,
             self.spreads.deadline(),
+            self.parked.deadline(),
             reports,
             jobs,
             fetch,

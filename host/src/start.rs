@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_engine::engine::RetainedLog;
 use quorate_engine::{Backlog, DecodedBatch, RecoveredCheckpoint, SharedLinks, Stamp, Start};
 use quorate_replicator::{
-    Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, Backend, StateMachine,
+    Backend, Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, StateMachine,
     Stateless, Timeline, Transport,
 };
 use quorate_storage::{Body, Entry, Group, Index, Scrubber};
@@ -43,6 +43,7 @@ use crate::rounds::spreads::Spreads;
 use crate::threads::appliers::Appliers;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::Inbox;
+use crate::threads::parked::Parked;
 use crate::threads::placement::Placement;
 use crate::threads::runtime_time::RuntimeTime;
 use crate::threads::shared::Shared;
@@ -268,6 +269,7 @@ pub(crate) fn start(
         postponed: VecDeque::new(),
         appliers: Appliers::new(Arc::clone(&inbox), proofs.clone(), stamp, seed),
         spreads: Spreads::new(config.requests_max),
+        parked: Parked::default(),
         watchdog: Arc::clone(&watchdog),
         network,
         peer_reports: PeerReports::default(),

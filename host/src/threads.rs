@@ -5,6 +5,7 @@ pub(crate) mod carried;
 pub(crate) mod command;
 pub(crate) mod inbox;
 pub(crate) mod lockstep;
+pub(crate) mod parked;
 pub(crate) mod placement;
 pub(crate) mod read_threads;
 pub(crate) mod runtime_time;

@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted, Retain};
 use quorate_replicator::{
-    Accepted, Cursor, Decision, Driver, Env, Frame, Handler, HandlerError, MonotonicClock, NodeId,
-    Scope, SessionId,
+    Accepted, Bytes, Cursor, Decision, Driver, Env, Frame, Handler, HandlerError, MonotonicClock,
+    NodeId, Scope, SessionId,
 };
 use tokio::sync::{Semaphore, watch};
 
@@ -45,8 +45,15 @@ struct Stalled {
 
 #[async_trait]
 impl Handler for Stalled {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
         drop(self.may.acquire().await.unwrap());
         let mut last = self.last.lock().unwrap();
         for Accepted { frame, .. } in batch {
@@ -79,7 +86,7 @@ async fn a_stalled_subscriber_costs_nothing_and_misses_nothing() {
     });
     let stalled = Arc::<Stalled>::clone(&handler);
     let subscription = node.subscribe(Scope::All, Cursor::beginning(), stalled).await.unwrap();
-    node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
+    let _ = node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
 
     let before = resident();
     let mut most = 0;

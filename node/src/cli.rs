@@ -19,6 +19,7 @@ use crate::mistakes::arguments::{COMPARE_HELP, REPAIR_HELP, RepairArgs, SKIP_HEL
 use crate::nodes::address::NodeAt;
 use crate::operating::access::arguments::{ACCESS_HELP, AccessCommand};
 use crate::operating::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
+use crate::operating::release::{RELEASE_HELP, ReleaseArgs};
 use crate::running::etcd_args::{EtcdGatewayArgs, EtcdImportArgs};
 use crate::running::serve_args::ServeArgs;
 use crate::setup::arguments::{
@@ -187,6 +188,9 @@ pub(crate) enum Command {
     /// Check or explain the configuration without starting a node
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Let the nodes forget the frames that Stateless keeps for subscribers, up to a cursor
+    #[command(after_help = RELEASE_HELP)]
+    Release(ReleaseArgs),
     /// Check every stored record and checkpoint, without writing; stop the node first
     Verify,
     /// Replay a node's history with this program, and find the first frame with another outcome

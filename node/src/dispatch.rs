@@ -17,7 +17,7 @@ use crate::mistakes::{compare, repair, skip};
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
 use crate::operating::namespace_args::NamespaceCommand;
-use crate::operating::{access, member, namespace, status, types};
+use crate::operating::{access, member, namespace, release, status, types};
 use crate::process::runtime::{in_node_runtime, in_runtime};
 use crate::process::signals;
 use crate::quorum::{audit, validator};
@@ -119,6 +119,7 @@ pub(crate) fn run(
         Command::Recover(arguments) => recover::run(&config()?, machine, arguments, output),
         Command::Skip(arguments) => skip::run(&config()?, machine, arguments, within, output),
         Command::Repair(arguments) => repair::run(&config()?, &global.machine, arguments, output),
+        Command::Release(arguments) => in_runtime(release::run(spec()?, arguments, within, output)),
         Command::Compare => in_runtime(compare::run(spec()?, within, output)),
         Command::Audit(arguments) => {
             global.refuse_connect()?;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::database::{self, Database};
+use quorate::plugin::Backend;
 use quorate::state::{Replicated, State};
-use quorate::{Client, Kv, Namespaces, Node, Backend, ShardKey};
+use quorate::{Client, Kv, Namespaces, Node, Replicator, ShardKey};
 
 use crate::cli::Output;
 use crate::nodes::target::Target;
@@ -49,7 +50,13 @@ impl Invocation<()> {
 }
 
 impl<S> Invocation<S> {
-    /// Returns the backend of the node or of the client.
+    /// Returns the replicator of the node or of the client.
+    pub fn replicator(&self) -> Arc<dyn Replicator> {
+        self.target.replicator()
+    }
+
+    /// Returns the layer below the [replicator](Self::replicator), for a command that numbers its
+    /// own frames.
     pub fn backend(&self) -> Arc<dyn Backend> {
         self.target.backend()
     }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_core::Stream;
 
 use crate::{
@@ -113,7 +114,7 @@ impl Handler for StreamHandler {
     async fn handle_with_cursor(
         &self,
         batch: &[Accepted],
-        _: Option<&[crate::Bytes]>,
+        _: Option<&[Bytes]>,
         _: &Cursor,
     ) -> Result<(), HandlerError> {
         if batch.is_empty() {

@@ -126,7 +126,7 @@ pub enum BackupPart {
     },
 }
 
-/// The data of one backup; made by [`Backend::backup`](crate::Backend::backup).
+/// The data of one backup; made by [`Admin::backup`](crate::Admin::backup).
 ///
 /// A source blocks no writes, but keeps the disk space of replaced data in use. Drop it when done.
 #[async_trait]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// Every cluster counts its positions from the same start, so a [`Cursor`](crate::Cursor) does not
 /// show which cluster it is from. Store this id beside it, and compare it with
-/// [`Backend::history_id`](crate::Backend::history_id) before you subscribe again.
+/// [`Admin::history_id`](crate::Admin::history_id) before you subscribe again.
 ///
 /// All nodes and clients of a cluster get the same id, also after restarts and a lossless driver
 /// switch. A restore or a recovery changes it. So does a new start with empty data directories,

@@ -146,6 +146,7 @@ mod extension;
 mod group;
 mod legacy;
 mod machine;
+mod outcome;
 mod rows;
 mod shards;
 mod store;
@@ -163,6 +164,7 @@ pub use limits::Limits;
 pub use machine::ShardMachine;
 #[doc(hidden)]
 pub use machine::guards::Guards;
+pub use outcome::Outcome;
 pub use rows::row::RowView;
 pub use rows::table::Table;
 pub use shards::Shards;

@@ -43,13 +43,14 @@ use crate::machine::router::ShardRouter;
 use crate::machine::torn::{Settlement, settlements};
 use crate::moves::action::is_move;
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
+use crate::outcome::Outcome;
 use crate::rows::PREFETCH_KEYS;
 use crate::rows::table::VALUE_TABLE;
 use crate::state::apply::TypeOperation;
 use crate::state::checkpoint::TypesState;
 use crate::state::edits::{self, may_migrate};
 use crate::state::extension::validate as validate_command;
-use crate::state::wire::{COMMAND, COMPLETE_EFFECT, KINDS as TYPE_KINDS, is_command};
+use crate::state::wire::{COMPLETE_EFFECT, KINDS as TYPE_KINDS, is_command};
 use crate::state::{admission, change, migration};
 use crate::store::changes::retention::Retention;
 use crate::store::core::Core;
@@ -228,12 +229,11 @@ impl ShardMachine {
                     self.change_policy(frame, admission, &shard, &mut state, at, outcomes);
                 }
                 Ok(admission) => self.apply_frame(admission, &shard, &mut state, at, outcomes),
-                Err(denial) => {
-                    outcomes.answer(envelope::encode_refusal(&denial.into()));
-                    if is_command(access::operation_of(&frame.payload)) {
-                        outcomes.void();
-                    }
-                }
+                Err(denial) => outcomes.answer(envelope::encode_refusal(&denial.into())),
+            }
+            let answer = outcomes.replies().last().expect("each frame is answered at once");
+            if !matches!(Outcome::of_answer(&frame.payload, answer), Outcome::Applied) {
+                outcomes.void();
             }
             self.totals.changed(name, before, footprint(&state));
             work = work.map(|start| self.end_work(start, frame, outcomes));
@@ -386,10 +386,7 @@ impl ShardMachine {
     ) {
         let (extension, kind, body) = match self.extensions.of_op(admission.operation) {
             Ok(found) if state.phase() == Phase::Serving => found,
-            Ok(_) => {
-                outcomes.answer(envelope::encode_refusal(&not_serving()));
-                return outcomes.void();
-            }
+            Ok(_) => return outcomes.answer(envelope::encode_refusal(&not_serving())),
             Err(_) if is_move(admission.operation) => {
                 return self.move_context(shard, state, now, outcomes).apply(admission.operation);
             }
@@ -420,7 +417,8 @@ impl ShardMachine {
                 position,
             };
             let applied = operation.apply(kind, body, answer.begin());
-            let is_void = matches!(kind, COMMAND | COMPLETE_EFFECT) && applied != Ok(true);
+            // The reply does not show that the effect was already completed.
+            let is_void = kind == COMPLETE_EFFECT && applied == Ok(false);
             self.reply(applied.map(drop), outcomes);
             if is_void {
                 outcomes.void();

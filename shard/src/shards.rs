@@ -9,9 +9,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_replicator::{
-    Frame, GroupId, LogTime, Position, ReadError, Backend, Route, ShardKey,
-};
+use quorate_replicator::{Backend, Frame, GroupId, LogTime, Position, ReadError, Route, ShardKey};
 
 use crate::access::{
     Policy, PolicyObserver, Published, is_change, is_policy_query, is_revocations_query,

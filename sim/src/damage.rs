@@ -106,7 +106,11 @@ async fn covered_log_everywhere(cluster: &mut Cluster<'_>) -> Checked {
     }
     sleep(QUIET).await;
     for node in cluster.running.values() {
-        node.backend.checkpoint(PATIENCE).await.or_else(|error| violation(error.to_string()))?;
+        node.backend
+            .admin()
+            .checkpoint(PATIENCE)
+            .await
+            .or_else(|error| violation(error.to_string()))?;
     }
     cluster.run_for(1500).await?;
     for (id, path, at) in places {
@@ -161,7 +165,7 @@ impl Episode<'_, '_> {
     async fn while_running(&mut self) -> Checked<bool> {
         self.cluster.record("damage to running nodes");
         let (id, target) = (self.victim, self.injury.target);
-        let metrics = |it: &Cluster<'_>| it.running[&id].backend.metrics().damage;
+        let metrics = |it: &Cluster<'_>| it.running[&id].backend.admin().metrics().damage;
         let scrubs = metrics(self.cluster).scrubs + 2;
         self.injury.inflict(&self.disk());
         // A validator drops its last entry only after the next write.
@@ -223,7 +227,7 @@ impl Episode<'_, '_> {
         }
         match started {
             Ok(()) => {
-                if self.cluster.running[&id].backend.metrics().damage.found > 0 {
+                if self.cluster.running[&id].backend.admin().metrics().damage.found > 0 {
                     self.cluster.record("starts that mend");
                 }
                 self.cluster.run_for(1000).await?;

@@ -219,8 +219,9 @@ async fn measure(plan: Plan, seed: u64, hub: &MemoryHub, sites: &mut [Site]) -> 
             Ok(began.elapsed())
         });
     }
-    let logged =
-        |site: &Site| site.node.metrics().groups.iter().map(|it| it.bytes).sum::<u64>() as f64;
+    let logged = |site: &Site| {
+        site.node.admin().metrics().groups.iter().map(|it| it.bytes).sum::<u64>() as f64
+    };
     let (proposed, mut took) = (plan.bytes() as f64, Duration::ZERO);
     while !large.is_empty() || sites[1..].iter().any(|site| logged(site) < proposed) {
         if began.elapsed() > 2 * PATIENCE {

@@ -198,6 +198,7 @@ async fn start_odd(cluster: &mut Cluster<'_>, program: Program) -> Checked<NodeI
     cluster.serves("a restart stops the cluster").await?;
     if cluster.running[&odd]
         .backend
+        .admin()
         .campaign(cluster.group, Duration::from_secs(1))
         .await
         .is_ok()
@@ -240,7 +241,7 @@ async fn tie(cluster: &mut Cluster<'_>, odd: NodeId) -> Checked {
     cluster
         .until("the difference is never noticed", |it| it.status(odd).difference.is_some())
         .await?;
-    if cluster.running[&odd].backend.checkpoint(Duration::from_millis(500)).await.is_ok() {
+    if cluster.running[&odd].backend.admin().checkpoint(Duration::from_millis(500)).await.is_ok() {
         return violation("a state without a majority became a checkpoint");
     }
     let is_paused =
@@ -277,7 +278,7 @@ async fn compare_until(
             loop {
                 sleep(Duration::from_millis(500)).await;
                 // The status of each node shows the result.
-                let _ = node.compare_state(group, PATIENCE).await;
+                let _ = node.admin().compare_state(group, PATIENCE).await;
             }
         });
     }

@@ -110,7 +110,7 @@ async fn pause(cluster: &mut Cluster<'_>) -> Checked {
     advance(Duration::from_millis(cluster.rng.u64(1000..20_000))).await;
     for _ in 0..100 {
         let mut nodes = cluster.running.values();
-        if let Some(slow) = nodes.find_map(|it| it.backend.metrics().slow_disk) {
+        if let Some(slow) = nodes.find_map(|it| it.backend.admin().metrics().slow_disk) {
             return violation(format!("after a pause, a node says that {slow}"));
         }
         sleep(Duration::from_millis(20)).await;

@@ -191,7 +191,8 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
         Case::StuckBackup => {
             let id = writer.cluster.any_running();
             let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-            let backup = writer.cluster.running[&id].backend.backup(request, PATIENCE).await;
+            let backup =
+                writer.cluster.running[&id].backend.admin().backup(request, PATIENCE).await;
             let _backup = backup.or_else(|error| violation(format!("no backup: {error}")))?;
             writer.overwrite(2 * volume).await?;
         }
@@ -225,7 +226,14 @@ async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId]) -> Checked {
         let disk = &writer.cluster.disks[id];
         disk.remove(OTHER_FILE).and_then(|()| disk.sync_dir("")).expect("the file exists");
         // A group with types stops if it cannot store its note.
-        if writer.cluster.running[id].backend.metrics().groups.iter().any(|it| it.is_faulted) {
+        if writer.cluster.running[id]
+            .backend
+            .admin()
+            .metrics()
+            .groups
+            .iter()
+            .any(|it| it.is_faulted)
+        {
             writer.cluster.record("groups that a full disk stops");
             writer.cluster.start(*id, Program::Usual).await?;
         }

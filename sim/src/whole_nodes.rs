@@ -23,8 +23,8 @@ use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_engine::Note;
 use quorate_host::{HostConfig, Hosted, LogConfig, Notes, Retain};
 use quorate_replicator::{
-    ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Backend,
-    Session, ShardKey, StateMachine, Transport as _,
+    Backend, ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Session,
+    ShardKey, StateMachine, Transport as _,
 };
 use quorate_shard::limits::Limits;
 use quorate_shard::{Kv, Shards};
@@ -194,7 +194,7 @@ impl<'a> Cluster<'a> {
     pub(crate) fn check_findings(&self) -> Checked {
         let intact = self.running.iter().filter(|(id, _)| !self.damaged.contains(id));
         let mut findings =
-            intact.filter_map(|(id, it)| Some((id, it.backend.metrics().damage.last?)));
+            intact.filter_map(|(id, it)| Some((id, it.backend.admin().metrics().damage.last?)));
         findings
             .next()
             .map_or(Ok(()), |(id, it)| violation(format!("{id} is intact, but says: {it}")))
@@ -420,10 +420,9 @@ impl<'a> Cluster<'a> {
         let is_wrong =
             |id| self.groups().any(|it| !may_stop(id, it) && self.has_stopped_in(id, it));
         match self.running.keys().find(|id| is_wrong(**id)) {
-            Some(id) => violation(format!(
-                "{id} is correct, but is {}",
-                self.running[id].backend.health()
-            )),
+            Some(id) => {
+                violation(format!("{id} is correct, but is {}", self.running[id].backend.health()))
+            }
             None => Ok(()),
         }
     }

@@ -9,7 +9,7 @@ use quorate_host::{
     SwitchOptions, SwitchReport, VerifyReport,
 };
 use quorate_replicator::{
-    Capabilities, Driver, Env, GroupId, MonotonicClock, NodeId, OpenError, Registry, Backend,
+    Backend, Capabilities, Driver, Env, GroupId, MonotonicClock, NodeId, OpenError, Registry,
     StateMachine,
 };
 

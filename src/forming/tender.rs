@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
-use quorate_replicator::{Bytes, GroupStatus, NodeId, PeerState, Backend};
+use quorate_replicator::{Backend, Bytes, GroupStatus, NodeId, PeerState};
 use quorate_transport_network::Introductions;
 use tokio::time::{Instant, sleep};
 
@@ -230,7 +230,7 @@ impl Tender {
             reports.set(ProblemKind::VoterSilent, self.silent_voter(&groups[0].members));
             let Some((node, change)) = planned else { continue };
             let (what, backend) = (change.to_string(), self.backend.upgrade()?);
-            match backend.change_members(change, CHANGE_TIMEOUT).await {
+            match backend.admin().change_members(change, CHANGE_TIMEOUT).await {
                 Ok(()) => tracing::warn!(node = %self.node, "changed the members: {what}"),
                 Err(error) => {
                     tracing::info!(node = %self.node, "cannot {what} yet: {error}");

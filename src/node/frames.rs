@@ -1,19 +1,24 @@
 //! The frame API of a node: propose a frame, get its decision, and subscribe to accepted frames.
 
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Accepted, Attempt, Bytes, Commit, Cursor, Decision, BackendExt as _, Scope, SessionError,
-    ShardKey, SubscribeError, Subscription,
+    Accepted, AdminError, Bytes, Commit, Cursor, Decision, Proposal, Replicator,
+    ReplicatorExt as _, Scope, SessionError, ShardKey, SubscribeError, Subscription,
 };
 
 use super::Node;
 
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
 impl<S: ?Sized> Node<S> {
-    /// Returns a frame with a new id, to [`propose`](Self::propose).
+    /// Returns the replicator, which has the same contract as that of a client. A clone keeps the
+    /// node running.
+    pub fn replicator(&self) -> &Arc<dyn Replicator> {
+        &self.replicator
+    }
+
+    /// Returns a payload to [`propose`](Self::propose). This is [`Proposal::new`].
     ///
     /// The built-in store takes the payloads of [`Op::encode`](crate::kv::Op::encode). For any
     /// other bytes, open the node with [`Stateless`](crate::Stateless).
@@ -27,19 +32,17 @@ impl<S: ?Sized> Node<S> {
     /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
     /// let users = ShardKey::new("acme", "users")?;
     /// let payload = Op::put(b"7", b"Ada").encode();
-    /// let (first, second) = (node.frame(&users, payload.clone()), node.frame(&users, payload));
-    /// assert_ne!(first.frame().id, second.frame().id);
+    /// let put = node.frame(&users, payload).within(std::time::Duration::from_secs(60));
+    /// node.propose(&put).await?.into_result()?;
     /// # Ok(()) }
     /// ```
-    #[must_use = "nothing happens until the frame is proposed"]
-    pub fn frame(&self, namespace: &ShardKey, payload: impl Into<Bytes>) -> Attempt {
-        self.session.begin(namespace, payload, None)
+    pub fn frame(&self, namespace: &ShardKey, payload: impl Into<Bytes>) -> Proposal {
+        Proposal::new(namespace, payload)
     }
 
-    /// Proposes a [frame](Self::frame), and waits up to two seconds for its decision.
+    /// Proposes a [frame](Self::frame), and waits for its decision, by default for ten seconds.
     ///
     /// After [`Decision::Timeout`], propose the same frame again: it is applied at most once.
-    /// [`Session::decide`](crate::Session::decide) takes another timeout, and also serves clients.
     ///
     /// ```
     /// use quorate::kv::Op;
@@ -67,8 +70,8 @@ impl<S: ?Sized> Node<S> {
     /// # Cancel safety
     ///
     /// Dropping the future leaves the outcome unknown, as a timeout does.
-    pub async fn propose(&self, frame: &Attempt) -> Result<Decision, SessionError> {
-        self.session.decide(frame, PROPOSE_TIMEOUT).await
+    pub async fn propose(&self, proposal: &Proposal) -> Result<Decision, SessionError> {
+        self.shared.session.decide_proposal(proposal).await
     }
 
     /// Proposes any number of payloads in order, and calls `report` with the index and the outcome
@@ -78,32 +81,24 @@ impl<S: ?Sized> Node<S> {
     /// call gives up when no frame is decided for `within`. [`Session::propose_all`] has the
     /// details, and also serves clients.
     ///
-    /// **The store may refuse the operation of an accepted frame**, for example when it is full.
-    /// That does not end the call, so check each reply.
-    ///
     /// ```
     /// # use std::time::Duration;
-    /// # use quorate::kv::{Op, Reply};
+    /// # use quorate::kv::Op;
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), quorate::Error> {
     /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
     /// let tasks = quorate::ShardKey::new("acme", "tasks")?;
     /// let put = |n: u32| (tasks.clone(), Op::put(&n.to_be_bytes(), b"open").encode());
-    /// let mut stored = 0;
-    /// node.propose_all((0..5000).map(put), Duration::from_secs(30), |_index, outcome| {
-    ///     let reply = outcome.as_ref().map(|commit| commit.reply.bytes().map(Reply::decode));
-    ///     stored += usize::from(matches!(reply, Ok(Some(Ok(Reply::Put { .. })))));
-    /// })
-    /// .await?;
-    /// assert_eq!(stored, 5000);
+    /// node.propose_all((0..5000).map(put), Duration::from_secs(30), |_index, _outcome| {}).await?;
     /// # Ok(node.close().await?)
     /// # }
     /// ```
     ///
     /// # Errors
     ///
-    /// The first frame that is not accepted ends the call with its error. All frames before it are
-    /// accepted, and **some later ones may be**. A payload without a report is never applied.
+    /// The first frame that is not accepted, for example by a full store, ends the call with its
+    /// error. All frames before it are accepted, and **some later ones may be**. A payload without
+    /// a report is never applied.
     ///
     /// # Cancel safety
     ///
@@ -117,17 +112,17 @@ impl<S: ?Sized> Node<S> {
         within: Duration,
         report: impl FnMut(usize, &Result<Commit, SessionError>),
     ) -> Result<(), SessionError> {
-        self.session.propose_all(payloads, within, report).await
+        self.shared.session.propose_all(payloads, within, report).await
     }
 
     /// Calls `handler` with the accepted frames in `scope` after `from`, whichever node proposed
     /// them, and with the cursor to store.
     ///
-    /// **A frame is a request, not a change of the key-value store.** A failed compare-and-swap
-    /// looks like a put, a transaction shows both branches, and an expiry has no frame. A cache or
-    /// an index needs `Node::watch`, once for each namespace; `docs/watch.md` has such a cache.
+    /// **A frame is an operation, not a change of the key-value store.** A transaction shows both
+    /// branches, and an expiry has no frame. A cache or an index needs `Node::watch`, once for each
+    /// namespace; `docs/watch.md` has such a cache.
     ///
-    /// See [`subscribe_fn`](crate::BackendExt::subscribe_fn).
+    /// See [`subscribe_fn`](crate::ReplicatorExt::subscribe_fn).
     ///
     /// ```
     /// use quorate::{Config, Cursor, Node, Scope, ShardKey, Stateless};
@@ -149,7 +144,7 @@ impl<S: ?Sized> Node<S> {
     ///
     /// # Errors
     ///
-    /// As [`Backend::subscribe`](crate::Backend::subscribe).
+    /// As [`Replicator::subscribe`].
     ///
     /// # Cancel safety
     ///
@@ -162,6 +157,20 @@ impl<S: ?Sized> Node<S> {
         + Send
         + 'static,
     ) -> Result<Subscription, SubscribeError> {
-        self.backend.subscribe_fn(scope, from, handler).await
+        self.replicator.subscribe_fn(scope, from, handler).await
+    }
+
+    /// Lets all nodes forget the frames up to `cursor`, which [`Stateless`](crate::Stateless) keeps
+    /// until then. First save a copy of the handler's store at that cursor.
+    ///
+    /// # Errors
+    ///
+    /// As [`Admin::release`](crate::Admin::release).
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown which groups release their frames.
+    pub async fn release(&self, cursor: &Cursor) -> Result<(), AdminError> {
+        self.replicator.release(cursor).await
     }
 }

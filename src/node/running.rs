@@ -7,12 +7,11 @@ use std::time::Duration;
 #[cfg(feature = "quic")]
 use quorate_client::Service;
 use quorate_replicator::{AdminError, CloseError, Durability, ErrorKind, ReadError};
-use quorate_state::Activator;
 
-use super::{Node, is_alone, wait_for_replay};
+use super::{Node, wait_for_replay};
 #[cfg(feature = "quic")]
 use crate::NodeError;
-use crate::close::{self, CloseReport, LastCheckpoint};
+use crate::close::CloseReport;
 
 impl<S: ?Sized> Node<S> {
     /// Waits until the node has applied all frames that were accepted before it was opened.
@@ -45,10 +44,10 @@ impl<S: ?Sized> Node<S> {
     /// Cancel safe: waiting has no side effects.
     pub async fn ready(&self, within: Duration) -> Result<(), ReadError> {
         #[cfg(feature = "quic")]
-        let deadline = self.clock.now().saturating_add(within);
-        wait_for_replay(&self.backend, &*self.clock, within).await?;
+        let deadline = self.shared.clock.now().saturating_add(within);
+        wait_for_replay(&self.shared.backend, &*self.shared.clock, within).await?;
         #[cfg(feature = "quic")]
-        self.life.settle(deadline.saturating_sub(self.clock.now())).await;
+        self.shared.life.settle(deadline.saturating_sub(self.shared.clock.now())).await;
         Ok(())
     }
 
@@ -64,20 +63,20 @@ impl<S: ?Sized> Node<S> {
     /// Fails if the node does not use a network transport.
     #[cfg(feature = "quic")]
     pub fn serve_clients(&self) -> Result<(), NodeError> {
-        let backend = Arc::clone(&self.backend);
-        let service = match &self.problems.shards {
+        let backend = Arc::clone(&self.shared.backend);
+        let service = match &self.shared.problems.shards {
             Some(shards) => {
-                Service::new(backend, shards).access_staleness_max(self.access_staleness_max)
+                Service::new(backend, shards).access_staleness_max(self.shared.access_staleness_max)
             }
             None => Service::for_custom_machine(backend),
         };
-        let network = self.network()?;
+        let network = self.shared.network()?;
         let service = service
-            .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries)))
-            .problems(Arc::clone(&self.problems) as _)
+            .queries(self.shared.database.as_ref().map(|link| Arc::clone(&link.queries)))
+            .problems(Arc::clone(&self.shared.problems) as _)
             .addresses(&network)
-            .operators(self.operators.clone())
-            .life_cycle(self.life.cycle.clone());
+            .operators(self.shared.operators.clone())
+            .life_cycle(self.shared.life.cycle.clone());
         network.serve_clients(Arc::new(service));
         Ok(())
     }
@@ -116,10 +115,10 @@ impl<S: ?Sized> Node<S> {
     ///
     /// A dropped future leaves it unknown which groups make a checkpoint.
     pub async fn checkpoint(&self, within: Duration) -> Result<(), crate::Error> {
-        self.backend.checkpoint(within).await.map_err(|error| match error {
+        self.shared.backend.admin().checkpoint(within).await.map_err(|error| match error {
             // No retry can succeed.
             AdminError::Refused { .. }
-                if self.backend.status().durability == Durability::Memory =>
+                if self.shared.backend.status().durability == Durability::Memory =>
             {
                 crate::Error::new(ErrorKind::Invalid, error)
             }
@@ -162,29 +161,6 @@ impl<S: ?Sized> Node<S> {
     /// Like [`close`](Self::close), and reports which nodes took over the leadership.
     #[doc(hidden)]
     pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
-        let Self { backend, transport, locks, clock, cooler, activator, .. } = self;
-        activator.iter().for_each(Activator::stop);
-        let last_checkpoint = activator.as_ref().and_then(|_| {
-            let status = backend.status();
-            match status.groups.iter().all(is_alone) {
-                _ if status.durability != Durability::Disk => None,
-                true => Some(LastCheckpoint::Required),
-                false => self.database.is_none().then_some(LastCheckpoint::WithQuorum),
-            }
-        });
-        let report = close::close(
-            &**backend,
-            transport.as_deref(),
-            locks.as_ref(),
-            &**clock,
-            last_checkpoint,
-        )
-        .await;
-        self.tasks.stop();
-        self.directory.released();
-        if let Some(cooler) = cooler {
-            cooler.stop();
-        }
-        report
+        self.shared.close_with_report().await
     }
 }

@@ -17,7 +17,7 @@ use crate::problem_kind::ProblemKind;
 impl<S: ?Sized> Node<S> {
     /// Returns the transport that connects the node to its peers, if there is one.
     pub fn transport(&self) -> Option<&Arc<dyn Transport>> {
-        self.transport.as_ref()
+        self.shared.transport.as_ref()
     }
 
     /// Returns the network transport's connections, refusals, and TLS certificate expiry times.
@@ -27,7 +27,7 @@ impl<S: ?Sized> Node<S> {
     /// Fails if the node does not use a network transport.
     #[cfg(feature = "quic")]
     pub fn network_status(&self) -> Result<crate::NetworkStatus, NodeError> {
-        Ok(self.network()?.status())
+        Ok(self.shared.network()?.status())
     }
 
     /// Reloads the configured TLS certificate files, or the cluster's secret. Only new connections
@@ -39,9 +39,9 @@ impl<S: ?Sized> Node<S> {
     /// identity for this node. The current identity then stays in use.
     #[cfg(feature = "quic")]
     pub fn reload_certificates(&self) -> Result<(), NodeError> {
-        let network = self.network()?;
+        let network = self.shared.network()?;
         #[cfg(feature = "raft")]
-        if let Some(renewer) = &self.renewer {
+        if let Some(renewer) = &self.shared.renewer {
             let checked = renewer.check(std::time::SystemTime::now());
             return checked
                 .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem });
@@ -59,7 +59,7 @@ impl<S: ?Sized> Node<S> {
     /// `tls::CertificateInfo::is_revoked`. Borrow the set only briefly, because a borrow blocks the
     /// node from updating it.
     pub fn revocations(&self) -> tokio::sync::watch::Receiver<BTreeSet<String>> {
-        self.revocations.watch()
+        self.shared.revocations.watch()
     }
 
     /// Adds the numbers of `service` to `/metrics` and the status page, in place of its earlier
@@ -69,53 +69,54 @@ impl<S: ?Sized> Node<S> {
         service: &str,
         source: impl Fn() -> Vec<Measurement> + Send + Sync + 'static,
     ) {
-        self.problems.reports.measurements.set(service, Arc::new(source));
+        self.shared.problems.reports.measurements.set(service, Arc::new(source));
     }
 
     /// Returns the present numbers of all services that [`measure`](Self::measure), by name.
     pub fn measurements(&self) -> Vec<Measurement> {
-        self.problems.reports.measurements.read()
+        self.shared.problems.reports.measurements.read()
     }
 
     /// Sets [`Metrics::backups`](crate::Metrics::backups). A schedule of backups calls this.
     pub fn report_backups(&self, backups: Option<BackupMetrics>) {
-        self.problems.reports.set_backups(backups);
+        self.shared.problems.reports.set_backups(backups);
     }
 
     /// Records the outcome of a background task: why it failed, or `None` if it succeeded.
     ///
     /// The [status](Self::status) has the failure as a problem until the next report of this kind.
     pub fn report_problem(&self, kind: ProblemKind, message: Option<String>) {
-        self.problems.reports.set(kind, message);
+        self.shared.problems.reports.set(kind, message);
     }
 
     /// Returns a client of the built-in store that holds the access rules and type versions of a
     /// custom machine. Only a database, and a machine that wraps the built-in store, have one.
     #[doc(hidden)]
     pub fn guards(&self) -> Option<&Kv> {
-        self.guards.as_ref()
+        self.shared.guards.as_ref()
     }
 
     /// Like [`authorizer`](Node::authorizer), or `None` with a low-level state machine.
     #[cfg(feature = "quic")]
     #[doc(hidden)]
     pub fn any_authorizer(&self, principal: &str) -> Option<Authorizer> {
-        let (backend, shards) = (Arc::clone(&self.backend), self.problems.shards.as_ref()?);
-        Some(Authorizer::new(backend, shards, principal, self.access_staleness_max))
+        let (backend, shards) =
+            (Arc::clone(&self.shared.backend), self.shared.problems.shards.as_ref()?);
+        Some(Authorizer::new(backend, shards, principal, self.shared.access_staleness_max))
     }
 
     /// Returns the stage of the node, which determines the requests that its ports may serve.
     #[cfg(feature = "quic")]
     #[doc(hidden)]
     pub fn life_cycle(&self) -> &crate::LifeCycle {
-        &self.life.cycle
+        &self.shared.life.cycle
     }
 
     /// Returns the TLS identity of the node and each later one, if it has a network transport.
     #[cfg(feature = "quic")]
     #[doc(hidden)]
     pub fn identities(&self) -> Option<tokio::sync::watch::Receiver<Arc<crate::tls::Identity>>> {
-        Some(self.network().ok()?.identities())
+        Some(self.shared.network().ok()?.identities())
     }
 }
 

@@ -236,7 +236,7 @@ impl Node<Namespaces> {
         handler: impl EffectHandler<T::Effect>,
         stop: impl Future<Output = ()>,
     ) -> Result<(), crate::Error> {
-        let report = self.problems.reports.of(ProblemKind::EffectFailing);
+        let report = self.shared.problems.reports.of(ProblemKind::EffectFailing);
         run_effects_until::<T>((self.kv().clone(), self.locks().clone()), handler, report, stop)
             .await
     }
@@ -383,6 +383,6 @@ impl Node<()> {
     /// # Ok(()) }
     /// ```
     pub fn database<D: Database>(&self, namespace: &crate::ShardKey) -> database::Handle<D> {
-        database::Handle::new(self.database.clone(), namespace)
+        database::Handle::new(self.shared.database.clone(), namespace)
     }
 }

@@ -31,10 +31,11 @@ impl<S: ?Sized> Node<S> {
     ///
     /// Fails if the system's random source is unavailable.
     pub fn session(&self) -> std::io::Result<Session> {
-        Session::new(Arc::clone(&self.backend))
+        Session::new(Arc::clone(&self.shared.backend))
     }
 
-    /// Returns the backend, the driver-independent interface for proposing frames.
+    /// Returns the layer below the [replicator](Self::replicator), for a caller that numbers its
+    /// own frames.
     ///
     /// ```
     /// use std::time::Duration;
@@ -52,6 +53,6 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn backend(&self) -> &Arc<dyn Backend> {
-        &self.backend
+        &self.shared.backend
     }
 }

@@ -18,17 +18,7 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn status(&self) -> Status {
-        let mut status = self.backend.status();
-        status.has_operators = Some(!self.operators.is_empty());
-        status.problems = self.problems.find(&status);
-        #[cfg(feature = "quic")]
-        {
-            status.health = self.life.cycle.health(status.health);
-        }
-        if let Some(cause) = self.problems.reports.fault.get() {
-            status.health = crate::Health::Faulted { cause: cause.clone() };
-        }
-        status
+        self.replicator.status()
     }
 
     /// Returns the latencies, queue lengths and counters of the node.
@@ -44,8 +34,8 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn metrics(&self) -> Metrics {
-        let mut metrics = self.backend.metrics();
-        metrics.backups = self.problems.reports.backups();
+        let mut metrics = self.shared.backend.admin().metrics();
+        metrics.backups = self.shared.problems.reports.backups();
         metrics
     }
 
@@ -77,7 +67,7 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn events(&self) -> EventStream {
-        self.backend.events()
+        self.shared.backend.admin().events()
     }
 
     /// Watches the leadership of `group`. Returns `None` if the node has no such group.
@@ -93,6 +83,6 @@ impl<S: ?Sized> Node<S> {
     /// # Ok(()) }
     /// ```
     pub fn watch_leadership(&self, group: GroupId) -> Option<LeadershipWatch> {
-        LeadershipWatch::new(&self.backend, group)
+        LeadershipWatch::new(&self.shared.backend, group)
     }
 }

@@ -281,7 +281,7 @@ impl Cluster {
 
     /// Starts a further node with the next id and an empty disk, and returns its id.
     ///
-    /// The node is no member until a [membership change](crate::Backend::change_members) adds
+    /// The node is no member until a [membership change](crate::Admin::change_members) adds
     /// it. That change may name any address.
     ///
     /// # Errors

@@ -85,7 +85,7 @@ async fn raft_with(builder: ClusterBuilder, settings: &'static str) -> Cluster {
     let cluster = start(builder).await;
     let first = cluster.node(NodeId::new(1));
     for group in first.status().groups {
-        first.backend().transfer(group.group, id(first), MINUTE).await.unwrap();
+        first.backend().admin().transfer(group.group, id(first), MINUTE).await.unwrap();
     }
     for node in cluster.nodes() {
         node.ready(MINUTE).await.unwrap();
@@ -105,7 +105,7 @@ fn id(node: &Node) -> NodeId {
 async fn add(member: &Node, new: &Node) {
     let change =
         MemberChange::Add { node: id(new), address: "memory:1".into(), role: MemberRole::Voter };
-    member.backend().change_members(change, MINUTE).await.unwrap();
+    member.backend().admin().change_members(change, MINUTE).await.unwrap();
     new.ready(MINUTE).await.unwrap();
 }
 

@@ -221,7 +221,7 @@ impl Driver for Fake {
         config: FakeConfig,
         env: Env,
         _machine: Box<dyn StateMachine>,
-    ) -> Result<Arc<dyn Backend>, OpenError> {
+    ) -> Result<Arc<dyn plugin::Backend>, OpenError> {
         let FakeConfig { pace, depth } = config;
         Err(OpenError::Driver {
             driver: "fake".into(),

@@ -90,7 +90,7 @@ async fn groups_without_frames_need_no_position_after_a_switch() {
 async fn history_id_changes_only_with_the_history() {
     let history_id = async |config: &Config| {
         let node = Node::open_with(config.clone(), Stateless).await.unwrap();
-        let id = node.backend().history_id(MINUTE).await;
+        let id = node.backend().admin().history_id(MINUTE).await;
         node.checkpoint(MINUTE).await.unwrap();
         node.close().await.unwrap();
         id

@@ -13,9 +13,10 @@ use quorate::limits::FRAME_BYTES_MAX;
 use quorate::lock::LockOptions;
 use quorate::moves::{MoveError, Moves};
 use quorate::shard::envelope::{encode_op, open_answer};
+
 use quorate::{
     Config, Cursor, Decision, Frame, FrameId, GroupId, Kv, Moved, Node, ProposeError,
-    BackendExt as _, Scope, Session, SessionError, SessionId, ShardKey, SubscriptionEnd,
+    ReplicatorExt as _, Scope, Session, SessionError, SessionId, ShardKey, SubscriptionEnd,
 };
 use serde::Serialize;
 
@@ -237,13 +238,14 @@ async fn frames_and_subscriptions_without_an_address_learn_of_the_move() {
     let (node, shard) = (in_memory().await, shard());
     let replicator = node.backend();
     node.moves().move_to(&shard, ADDED, WITHIN).await.unwrap();
-    let ends = replicator.accepted(Scope::Shard(shard.clone()), Cursor::now()).await.unwrap();
+    let ends =
+        node.replicator().accepted(Scope::Shard(shard.clone()), Cursor::now()).await.unwrap();
     let end = ends.subscription().ended().await;
     assert!(matches!(&end, SubscriptionEnd::Failed { error, .. } if error.contains("to g1")));
 
     let session = SessionId::random().unwrap();
     let propose = async |shard: ShardKey| {
-        replicator.propose(Frame::open_session(session, shard.clone()), WITHIN).await?;
+        let _ = replicator.propose(Frame::open_session(session, shard.clone()), WITHIN).await?;
         let put = Op::put(b"key", b"raw").encode();
         replicator.propose(Frame::new(FrameId { session, serial: 1 }, shard, put), WITHIN).await
     };
@@ -268,7 +270,7 @@ async fn stored_cursor_never_passes_a_move_although_the_namespace_has_returned()
         }
         let mut stored = Cursor::beginning();
         for expected in [1, 0] {
-            let stream = node.backend().accepted(Scope::Shard(shard.clone()), stored).await;
+            let stream = node.replicator().accepted(Scope::Shard(shard.clone()), stored).await;
             let mut stream = stream.unwrap();
             let frames =
                 tokio::time::timeout(WITHIN, stream.by_ref().collect::<Vec<_>>()).await.unwrap();

@@ -181,7 +181,7 @@ impl Driver for TimeoutDriver {
         config: LocalConfig,
         mut env: Env,
         machine: Box<dyn StateMachine>,
-    ) -> Result<Arc<dyn Backend>, OpenError> {
+    ) -> Result<Arc<dyn plugin::Backend>, OpenError> {
         env.clock = Arc::new(JumpingClock::default());
         Hosted::new(Local, HostConfig::default()).open(config, env, machine).await
     }

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate::kv::{KvReadError, PutOptions, ReadOptions};
+
 use quorate::{
     Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeBuilder, NodeId, ReadError,
-    BackendExt as _, Scope, ShardKey, SubscriptionEnd, builtin,
+    ReplicatorExt as _, Scope, ShardKey, SubscriptionEnd, builtin,
 };
 use quorate_conformance::until_async;
 use quorate_transport_network::{Authority, Subject, Validity};
@@ -102,9 +103,9 @@ async fn remote_subscription_ends_at_a_panic_and_in_another_history() {
     }
     nodes[0].serve_clients().unwrap();
     let client = Client::connect(client).await.unwrap();
-    let remote = client.backend();
-    let id = nodes[0].backend().history_id(within).await.unwrap();
-    assert_eq!(remote.history_id(within).await, Ok(id));
+    let remote = client.replicator();
+    let id = nodes[0].backend().admin().history_id(within).await.unwrap();
+    assert_eq!(remote.admin().history_id(within).await, Ok(id));
     let panics = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| panic!("on purpose")).await;
     let runs = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| Ok(())).await;
     nodes[0].close().await.unwrap();
@@ -147,7 +148,7 @@ async fn subscription_that_began_without_a_quorum_ends_when_older_data_is_put_ba
     let [first, second] = open_both("data").await;
     let client = Client::connect(client).await.unwrap();
     second.close().await.unwrap();
-    let remote = client.backend();
+    let remote = client.replicator();
     let subscription = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| Ok(())).await.unwrap();
     let write = async |node: &Node| {
         let commit = node.kv().session().propose(&shard, put.clone(), within).await.unwrap();
@@ -200,7 +201,7 @@ async fn built_in_store_keeps_its_access_rules_when_it_is_opened_as_a_custom_mac
     node.serve_clients().unwrap();
     client.nodes.insert(NodeId::new(1), node.network_status().unwrap().listens_on.to_string());
     let client = Client::connect(client).await.unwrap();
-    let refused = client.backend().accepted(Scope::All, Cursor::beginning()).await.unwrap_err();
+    let refused = client.replicator().accepted(Scope::All, Cursor::beginning()).await.unwrap_err();
     assert_eq!(refused.kind(), quorate::ErrorKind::Denied, "{refused}");
     client.close().await;
     node.close().await.unwrap();

@@ -36,9 +36,7 @@ async fn other_group_answers_during_the_second_slow_command() {
     let node = NodeBuilder::new(config).register::<Work>().open().await.unwrap();
     let [slow, other] = [0, 1].map(|group| {
         let mut shards = (0..).map(|it| ShardKey::new("acme", &format!("n{it}")).unwrap());
-        node.state::<Work>(
-            &shards.find(|it| node.backend().group(it).number() == group).unwrap(),
-        )
+        node.state::<Work>(&shards.find(|it| node.backend().group(it).number() == group).unwrap())
     });
     slow.propose(true).await.unwrap();
     let (open, gate) = channel();

@@ -103,7 +103,7 @@ async fn assert_calls_time_out(blocks_in_validate: bool) {
         let barrier = replicator.read_barrier(&shard, Consistency::Linearizable, SHORT);
         assert_eq!(barrier.await, Err(ReadError::Timeout));
         assert_eq!(replicator.decision(&shard, id, SHORT).await, Err(ReadError::Timeout));
-        match replicator.campaign(GroupId::new(0), SHORT).await {
+        match replicator.admin().campaign(GroupId::new(0), SHORT).await {
             Err(AdminError::Unfinished { .. }) if blocks_in_validate => {}
             Err(AdminError::Unsupported { .. }) if !blocks_in_validate => {}
             other => panic!("{other:?}"),
@@ -123,8 +123,9 @@ async fn assert_calls_time_out(blocks_in_validate: bool) {
 #[cfg(all(feature = "raft", feature = "testing"))]
 #[tokio::test]
 async fn leader_keeps_leading_and_other_groups_go_on_while_apply_blocks() {
+    use quorate::plugin::BackendExt as _;
     use quorate::testing::MemoryHub;
-    use quorate::{NodeBuilder, NodeId, BackendExt as _};
+    use quorate::{NodeBuilder, NodeId};
 
     let (hub, (begun, mut begins)) = (MemoryHub::new(1), unbounded_channel());
     let mut opens = Vec::new();
@@ -149,7 +150,7 @@ async fn leader_keeps_leading_and_other_groups_go_on_while_apply_blocks() {
         // Only a leader that runs can hand over, and only followers that run can vote.
         let leader = replicator.status().groups[0].leader;
         let next = nodes.iter().map(|node| node.status().node).find(|id| Some(*id) != leader);
-        replicator.transfer(GroupId::new(0), next.unwrap(), LONG).await.unwrap();
+        replicator.admin().transfer(GroupId::new(0), next.unwrap(), LONG).await.unwrap();
 
         // A call for both groups waits as a whole.
         let open = |number, shard: &ShardKey| {

@@ -165,7 +165,7 @@ impl Run {
     /// Moves the subscribers to `node`, writes through it, and closes it.
     async fn serve_at(&mut self, node: &Node<()>) {
         node.ready(MINUTE).await.unwrap();
-        let history = node.backend().history_id(MINUTE).await.unwrap();
+        let history = node.backend().admin().history_id(MINUTE).await.unwrap();
         assert_eq!(*self.history.get_or_insert(history), history);
         for _ in 0..self.rng.usize(1..4) {
             for subscriber in &mut self.subscribers {
@@ -222,7 +222,7 @@ impl Run {
             let (node, address) = (NodeId::new(id), format!("memory:{id}"));
             let add = MemberChange::Add { node, address, role: MemberRole::Voter };
             // Retry, because the leader may change meanwhile on a slow machine.
-            let add = || nodes[0].backend().change_members(add.clone(), MINUTE);
+            let add = || nodes[0].backend().admin().change_members(add.clone(), MINUTE);
             until_async("the node is added", MINUTE, add, Result::is_ok).await.unwrap();
         }
         let mut snapshots = 0;

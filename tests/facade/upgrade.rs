@@ -7,11 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate::kv::PutOptions;
+use quorate::plugin::BackendExt as _;
 use quorate::shard::{Extension, Refusal, ShardContext, ShardsBuilder, Table, envelope};
-use quorate::{
-    Config, ErrorKind, Node, NodeBuilder, NodeError, OpenError, BackendExt as _, ShardKey,
-    builtin,
-};
+use quorate::{Config, ErrorKind, Node, NodeBuilder, NodeError, OpenError, ShardKey, builtin};
 
 const WITHIN: Duration = Duration::from_secs(120);
 

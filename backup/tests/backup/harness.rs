@@ -54,7 +54,7 @@ impl Harness {
     }
 
     pub(crate) async fn backup(&self, node: &Node) -> Result<Created, BackupError> {
-        self.repository.backup(&**node.backend(), &options()).await
+        self.repository.backup(node.replicator().as_ref(), &options()).await
     }
 
     /// Starts a schedule that keeps one backup.

@@ -99,7 +99,7 @@ async fn backup_by_root_belongs_to_the_owner_of_the_location() {
     }
     // A new location stays with root, even in the directory of another user.
     let below = Repository::open(harness.path("store/new").to_str().unwrap()).unwrap();
-    below.backup(&**node.backend(), &options()).await.unwrap();
+    below.backup(node.replicator().as_ref(), &options()).await.unwrap();
     assert_eq!(harness.path("store/new/backups").metadata().unwrap().uid(), 0);
     node.close().await.unwrap();
 }
@@ -118,7 +118,7 @@ async fn file_url_is_percent_decoded() {
     let harness = Harness::new();
     let node = Node::open(harness.config("n1")).await.unwrap();
     let encoded = Repository::open(&format!("file://{}", harness.path("st%6Fre").display()));
-    let created = encoded.unwrap().backup(&**node.backend(), &options()).await.unwrap();
+    let created = encoded.unwrap().backup(node.replicator().as_ref(), &options()).await.unwrap();
     assert_eq!(harness.repository.list().await.unwrap(), [created.backup.id]);
     node.close().await.unwrap();
 }

@@ -48,7 +48,7 @@ async fn full_backup_repairs_a_chunk_and_so_do_four_others() {
     fs::write(&chunk, vec![0; fs::read(&chunk).unwrap().len()]).unwrap();
     let mut full = options();
     full.full = true;
-    harness.repository.backup(&**node.backend(), &full).await.unwrap();
+    harness.repository.backup(node.replicator().as_ref(), &full).await.unwrap();
     harness.repository.verify(id).await.unwrap();
 
     fs::write(&chunk, vec![0; fs::read(&chunk).unwrap().len()]).unwrap();

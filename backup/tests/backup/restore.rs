@@ -82,7 +82,7 @@ async fn log_stays_until_a_slow_backup_has_read_it() {
     let node = Node::open(config).await.unwrap();
     put(&node, 0, "key", "only in the log").await;
     let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-    let mut source = node.backend().backup(request, WITHIN).await.unwrap();
+    let mut source = node.backend().admin().backup(request, WITHIN).await.unwrap();
     let needed = source.head().groups[0].position.index;
     let group = || node.status().groups.remove(0);
     let write_until = async |is_done: &dyn Fn() -> bool| {
@@ -149,7 +149,7 @@ async fn moment_after_the_last_batch_of_a_local_backup_is_refused() {
     }
     let mut local = options();
     local.consistency = Consistency::Local;
-    harness.repository.backup(&**node.backend(), &local).await.unwrap();
+    harness.repository.backup(node.replicator().as_ref(), &local).await.unwrap();
     node.close().await.unwrap();
     assert_eq!(harness.restored_value(moments[0], "key").await.unwrap(), "second");
     assert_refused(harness.restore(&harness.config("other"), moments[1]).await, "--local");

@@ -60,7 +60,7 @@ async fn backup_and_prune_exclude_each_other_until_a_lease_expires() {
     File::create(harness.path("store/running/prune-1")).unwrap();
     let mut impatient = options();
     impatient.within = Duration::ZERO;
-    let refused = harness.repository.backup(&**node.backend(), &impatient).await;
+    let refused = harness.repository.backup(node.replicator().as_ref(), &impatient).await;
     assert!(matches!(refused, Err(BackupError::Busy { .. })));
     node.close().await.unwrap();
 }

@@ -10,14 +10,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::Either;
 use futures_util::{FutureExt as _, StreamExt as _};
+use quorate_replicator::limits::DEFAULT_TIMEOUT;
 use quorate_replicator::{
-    AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
-    DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, Handler, Health, HistoryId,
-    MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Backend,
-    BackendExt as _, Resource, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Admin, AdminError, Backend, BackendExt as _, BackupRequest, BackupSource, BackupSourceError,
+    CloseError, Consistency, Cursor, DecidedBatch, Decision, ErrorKind, EventStream, Frame,
+    FrameId, GroupId, Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position,
+    ProposeError, ReadError, Reply, Resource, Scope, ShardKey, Signer, Status, SubscribeError,
+    Subscription,
 };
 use quorate_shard::access::{Caller, Right};
-use quorate_shard::kv::{KvReadError, ReadOptions};
+use quorate_shard::kv::KvReadError;
 use tokio::time::{Instant, timeout};
 
 use super::rights::{Need, Rights, STATUS, read_error};
@@ -216,10 +218,6 @@ impl Backend for AuthorizedBackend {
         subscription::subscribe(&self.caller, Arc::clone(&self.rights), scope, from, handler).await
     }
 
-    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
-        self.read(Need::Position(&STATUS), within, self.caller.history_id(within)).await
-    }
-
     /// A barrier concerns the whole group, and `shard` only selects that.
     async fn read_barrier(
         &self,
@@ -229,26 +227,6 @@ impl Backend for AuthorizedBackend {
     ) -> Result<Position, ReadError> {
         let read = self.caller.read_barrier(shard, level, within);
         self.read(Need::Position(shard), within, read).await
-    }
-
-    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        let within = ReadOptions::default().within;
-        self.read(Need::ClusterAdmin(shard), within, self.caller.pinned(shard)).await
-    }
-
-    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
-        let left = self.confirm_admin(within).await?;
-        self.caller.checkpoint(left).await
-    }
-
-    async fn backup(
-        &self,
-        request: BackupRequest,
-        within: Duration,
-    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
-        let begin = async { Ok(self.caller.backup(request, within).await) };
-        let begun = self.rights.around(Need::All(Right::Admin), within, begin).await;
-        begun.map_err(BackupSourceError::new)?
     }
 
     fn group(&self, shard: &ShardKey) -> GroupId {
@@ -262,7 +240,8 @@ impl Backend for AuthorizedBackend {
         }
         let has_reason = status.health != Health::Ready
             || status.groups.iter().any(|group| group.reason.is_some());
-        let is_faulted = has_reason && self.caller.metrics().groups.iter().any(|it| it.is_faulted);
+        let is_faulted =
+            has_reason && self.caller.admin().metrics().groups.iter().any(|it| it.is_faulted);
         status::redact(status, self.rights.check(Need::Any(Right::Write)).is_ok(), is_faulted)
     }
 
@@ -282,10 +261,6 @@ impl Backend for AuthorizedBackend {
             Ok(()) => self.caller.health(),
             Err(_) => self.status().health,
         }
-    }
-
-    fn metrics(&self) -> Metrics {
-        self.rights.check_monitor().map(|()| self.caller.metrics()).unwrap_or_default()
     }
 
     fn end_session(&self, close: Frame) {
@@ -308,19 +283,30 @@ impl Backend for AuthorizedBackend {
         None
     }
 
-    /// A batch has the frames of all principals.
-    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
-        let within = ReadOptions::default().within;
-        self.read(Need::All(Right::Admin), within, self.caller.decided(group, index)).await
+    /// No principal can close the node.
+    async fn close(&self) -> Result<(), CloseError> {
+        Ok(())
     }
 
-    /// These batches have no frames, and a client needs them to verify the node that it talks to.
-    async fn member_batches(
-        &self,
-        group: GroupId,
-        after: u64,
-    ) -> Result<Vec<DecidedBatch>, ReadError> {
-        self.caller.member_batches(group, after).await
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+
+    fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
+        self.caller.refusal(frame, reply)
+    }
+
+    fn first_try(&self, within: Duration) -> Duration {
+        self.caller.first_try(within)
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Admin for AuthorizedBackend {
+    async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
+        let left = self.confirm_admin(within).await?;
+        self.caller.admin().release(cursor, left).await
     }
 
     async fn change_members(
@@ -329,7 +315,7 @@ impl Backend for AuthorizedBackend {
         within: Duration,
     ) -> Result<(), AdminError> {
         let left = self.confirm_admin(within).await?;
-        self.caller.change_members(change, left).await
+        self.caller.admin().change_members(change, left).await
     }
 
     async fn transfer(
@@ -339,25 +325,49 @@ impl Backend for AuthorizedBackend {
         within: Duration,
     ) -> Result<(), AdminError> {
         let left = self.confirm_admin(within).await?;
-        self.caller.transfer(group, to, left).await
+        self.caller.admin().transfer(group, to, left).await
     }
 
     /// This is for a group without a leader, which could not confirm the rules.
     async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
         let allowed = self.rights.check(Need::All(Right::Admin));
         allowed.map_err(|denial| AdminError::Refused { reason: denial.to_string() })?;
-        self.caller.campaign(group, within).await
+        self.caller.admin().campaign(group, within).await
     }
 
     async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
         let allowed = self.rights.check(Need::All(Right::Admin));
         allowed.map_err(|denial| AdminError::Refused { reason: denial.to_string() })?;
-        self.caller.compare_state(group, within).await
+        self.caller.admin().compare_state(group, within).await
+    }
+
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        let left = self.confirm_admin(within).await?;
+        self.caller.admin().checkpoint(left).await
+    }
+
+    async fn backup(
+        &self,
+        request: BackupRequest,
+        within: Duration,
+    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
+        let begin = async { Ok(self.caller.admin().backup(request, within).await) };
+        let begun = self.rights.around(Need::All(Right::Admin), within, begin).await;
+        begun.map_err(BackupSourceError::new)?
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        self.read(Need::Position(&STATUS), within, self.caller.admin().history_id(within)).await
+    }
+
+    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
+        self.read(Need::ClusterAdmin(shard), DEFAULT_TIMEOUT, self.caller.admin().pinned(shard))
+            .await
     }
 
     fn events(&self) -> EventStream {
         let rights = Arc::clone(&self.rights);
-        Box::pin(self.caller.events().filter_map(move |event| {
+        Box::pin(self.caller.admin().events().filter_map(move |event| {
             ready(match rights.check_monitor() {
                 Ok(()) => Some(event),
                 Err(_) => status::redact_event(event),
@@ -365,8 +375,26 @@ impl Backend for AuthorizedBackend {
         }))
     }
 
-    /// No principal can close the node.
-    async fn close(&self) -> Result<(), CloseError> {
-        Ok(())
+    fn metrics(&self) -> Metrics {
+        self.rights.check_monitor().map(|()| self.caller.admin().metrics()).unwrap_or_default()
+    }
+
+    /// A batch has the frames of all principals.
+    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
+        self.read(
+            Need::All(Right::Admin),
+            DEFAULT_TIMEOUT,
+            self.caller.admin().decided(group, index),
+        )
+        .await
+    }
+
+    /// These batches have no frames, and a client needs them to verify the node that it talks to.
+    async fn member_batches(
+        &self,
+        group: GroupId,
+        after: u64,
+    ) -> Result<Vec<DecidedBatch>, ReadError> {
+        self.caller.admin().member_batches(group, after).await
     }
 }

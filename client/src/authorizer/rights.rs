@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use quorate_replicator::{Consistency, ReadError, Backend, ShardKey};
+use quorate_replicator::{Backend, Consistency, ReadError, ShardKey};
 use quorate_shard::Shards;
 use quorate_shard::access::{Denial, Policy, Right};
 use quorate_shard::kv::{Applied, KvReadError, OrgReadOptions, Reads as _};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::{
-    Accepted, Cursor, Handler, HandlerError, Position, Backend, Scope, SubscribeError,
+    Accepted, Backend, Cursor, Handler, HandlerError, Position, Scope, SubscribeError,
     Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
 };
 use quorate_shard::access::{Caller, Denial, Right};
@@ -79,15 +79,27 @@ impl AuthorizedHandler {
         self.denial.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// `cursor` is `None` if the backend passes none.
-    async fn deliver(
+    /// Adopts the node's cursor if the principal still has its right.
+    fn reach(&self, cursor: &Cursor) -> Result<(), Denial> {
+        self.check().map(|()| self.handled().merge(cursor))
+    }
+
+    fn handled(&self) -> MutexGuard<'_, Cursor> {
+        // Every update is a single step, so poisoning is harmless.
+        self.handled.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Handler for AuthorizedHandler {
+    async fn handle_with_cursor(
         &self,
         batch: &[Accepted],
         replies: Option<&[Bytes]>,
-        cursor: Option<&Cursor>,
+        cursor: &Cursor,
     ) -> Result<(), HandlerError> {
         let Some(last) = batch.last() else {
-            let Some(cursor) = cursor else { return Ok(()) };
             // Check the right first: if the client has lost it, this cursor may have skipped frames
             // that were withheld.
             self.reach(cursor).map_err(HandlerError::new)?;
@@ -107,42 +119,10 @@ impl AuthorizedHandler {
         let may_read = |it: &Accepted| {
             self.rights.check(Need::Namespace(Right::Read, &it.frame.shard)).is_ok()
         };
-        match (replies.filter(|_| batch.iter().all(may_read)), cursor) {
-            (replies, Some(cursor)) => {
-                self.inner.handle_with_cursor(batch, replies, cursor).await?
-            }
-            (Some(replies), None) => self.inner.handle_with_replies(batch, replies).await?,
-            (None, None) => self.inner.handle(batch).await?,
-        }
+        let replies = replies.filter(|_| batch.iter().all(may_read));
+        self.inner.handle_with_cursor(batch, replies, cursor).await?;
         self.handled().advance(last.position);
         Ok(())
-    }
-
-    /// Adopts the node's cursor if the principal still has its right.
-    fn reach(&self, cursor: &Cursor) -> Result<(), Denial> {
-        self.check().map(|()| self.handled().merge(cursor))
-    }
-
-    fn handled(&self) -> MutexGuard<'_, Cursor> {
-        // Every update is a single step, so poisoning is harmless.
-        self.handled.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Handler for AuthorizedHandler {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
-        self.deliver(batch, None, None).await
-    }
-
-    async fn handle_with_cursor(
-        &self,
-        batch: &[Accepted],
-        replies: Option<&[Bytes]>,
-        cursor: &Cursor,
-    ) -> Result<(), HandlerError> {
-        self.deliver(batch, replies, Some(cursor)).await
     }
 
     fn wants_replies(&self) -> bool {
@@ -151,14 +131,6 @@ impl Handler for AuthorizedHandler {
 
     fn needs_void_marks(&self) -> bool {
         self.inner.needs_void_marks()
-    }
-
-    async fn handle_with_replies(
-        &self,
-        batch: &[Accepted],
-        replies: &[Bytes],
-    ) -> Result<(), HandlerError> {
-        self.deliver(batch, Some(replies), None).await
     }
 }
 

@@ -8,7 +8,7 @@ use quorate_client::{Authorizer, Client, ClientConfig};
 use quorate_conformance::until_async;
 use quorate_replicator::{
     AcceptedStream, BackupRequest, Consistency, Cursor, FrameId, GroupId, MemberChange, NodeId,
-    ReadError, BackendExt as _, Scope, SessionId, ShardKey, SubscribeError, SubscriptionEnd,
+    ReadError, ReplicatorExt as _, Scope, SessionId, ShardKey, SubscribeError, SubscriptionEnd,
 };
 use quorate_shard::Kv;
 use quorate_shard::access::{Access, Denial, ROOT, Right};
@@ -55,7 +55,7 @@ async fn subscribe(
     scope: &Scope,
     from: &Cursor,
 ) -> Result<AcceptedStream, SubscribeError> {
-    let replicator = client.backend();
+    let replicator = client.replicator();
     let is_answered = |begun: &Result<_, _>| match begun {
         Err(SubscribeError::Unreachable { problem }) => Denial::from_reason(problem).is_some(),
         _ => true,
@@ -98,11 +98,11 @@ async fn probe(client: &Client, name: &str) -> Vec<String> {
     add(&kv.put(shard, b"key", b"", PutOptions::default().within(WITHIN)).await);
     let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
     add(&replicator.decision(shard, id, WITHIN).await);
-    add(&replicator.transfer(group, node, WITHIN).await);
+    add(&replicator.admin().transfer(group, node, WITHIN).await);
     let backup = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-    add(&replicator.backup(backup, WITHIN).await.err());
-    add(&replicator.campaign(group, WITHIN).await);
-    add(&replicator.change_members(MemberChange::Promote { node }, WITHIN).await);
+    add(&replicator.admin().backup(backup, WITHIN).await.err());
+    add(&replicator.admin().campaign(group, WITHIN).await);
+    add(&replicator.admin().change_members(MemberChange::Promote { node }, WITHIN).await);
     add(&Access::new(kv.clone()).policies(WITHIN).await);
     answers
 }

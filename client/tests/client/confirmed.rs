@@ -11,8 +11,8 @@ use quorate_conformance::until_async;
 use quorate_driver_quorum::QuorumDriver;
 use quorate_lock::{LockError, LockExtension, LockOptions};
 use quorate_replicator::{
-    Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, NodeId, Position, ProposeError,
-    ReadError, Rejection, Backend, Resource, SessionId, ShardKey, Status,
+    Backend, Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, NodeId, Position,
+    ProposeError, ReadError, Rejection, Resource, SessionId, ShardKey, Status,
 };
 use quorate_shard::kv::{KvReadError, Op, OrgReadOptions, PutOptions, ReadOptions, Scan};
 use quorate_shard::state::{Context, Replicated};
@@ -271,10 +271,7 @@ async fn liar_fools_only_a_client_that_does_not_confirm() {
 
         let never_opened = FrameId { session: SessionId::new([3; 16]), serial: 1 };
         let frame = Frame::new(never_opened, shard.clone(), Op::put(b"k", b"").encode());
-        assert_eq!(
-            client.backend().propose(frame, WITHIN).await,
-            Err(ProposeError::SessionEnded)
-        );
+        assert_eq!(client.backend().propose(frame, WITHIN).await, Err(ProposeError::SessionEnded));
     }
     consortium.close().await;
 }

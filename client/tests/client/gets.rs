@@ -9,7 +9,7 @@ use quorate_client::Client;
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_driver_raft::RaftDriver;
 use quorate_replicator::{
-    Consistency, Decision, Frame, NodeId, Position, ProposeError, ReadError, Backend, ShardKey,
+    Backend, Consistency, Decision, Frame, NodeId, Position, ProposeError, ReadError, ShardKey,
 };
 use quorate_shard::kv::{Got, KvReadError, PutOptions, ReadOptions};
 use tokio::sync::{mpsc, oneshot};

@@ -10,7 +10,7 @@ use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_conformance::until;
 use quorate_driver_raft::RaftDriver;
 use quorate_replicator::{
-    BackupRequest, Consistency, Decision, EventStream, Frame, NodeId, ProposeError, Backend,
+    Backend, BackupRequest, Consistency, Decision, EventStream, Frame, NodeId, ProposeError,
 };
 use tokio::time::timeout;
 
@@ -38,7 +38,7 @@ impl Script for Counting {
 
     fn events(&self) -> EventStream {
         self.connections.fetch_add(1, SeqCst);
-        self.inner.events()
+        self.inner.admin().events()
     }
 }
 
@@ -60,7 +60,7 @@ async fn backup_learns_the_stage_within_its_timeout() {
     let client = served.client(&[0]).await;
     let backup = async |within| {
         let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-        timeout(WITHIN, client.backend().backup(request, within)).await.expect("an answer")
+        timeout(WITHIN, client.backend().admin().backup(request, within)).await.expect("an answer")
     };
     for stage in [Stage::Waiting, Stage::CatchingUp, Stage::Removed] {
         life.enter(stage);

@@ -16,8 +16,8 @@ use quorate_conformance::replicator::{Cluster, replicator};
 use quorate_conformance::{until, until_async};
 use quorate_driver_quorum::QuorumDriver;
 use quorate_replicator::{
-    Bytes, DecidedBatch, Decision, Durability, Frame, FrameId, GroupId, MemberChange, Moved,
-    NodeId, ProposeError, ReadError, Rejection, Backend, SessionId, ShardKey, Status,
+    Backend, Bytes, DecidedBatch, Decision, Durability, Frame, FrameId, GroupId, MemberChange,
+    Moved, NodeId, ProposeError, ReadError, Rejection, SessionId, ShardKey, Status,
 };
 use quorate_shard::kv::{Op, ReadOptions};
 use tempfile::TempDir;
@@ -127,7 +127,7 @@ impl Script for Node {
     }
 
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
-        let mut batch = self.inner.decided(group, index).await?;
+        let mut batch = self.inner.admin().decided(group, index).await?;
         match &self.lie {
             None | Some(Lie::OtherFrame | Lie::NoChanges | Lie::Denial(_)) => {}
             Some(Lie::NoProofUpTo(last)) if index > *last => {}
@@ -137,7 +137,7 @@ impl Script for Node {
                 }
                 return Err(ReadError::NoProof { reason: "it was eaten by the dog".into() });
             }
-            Some(Lie::OtherBatch) => batch = self.inner.decided(group, 1).await?,
+            Some(Lie::OtherBatch) => batch = self.inner.admin().decided(group, 1).await?,
             Some(Lie::ForeignBatch(theirs)) => batch = theirs.clone(),
             Some(Lie::Few) => {
                 let whole = Certificate::decode(&batch.proof).unwrap();
@@ -162,7 +162,7 @@ impl Script for Node {
     ) -> Result<Vec<DecidedBatch>, ReadError> {
         match self.lie {
             Some(Lie::NoChanges) => Ok(Vec::new()),
-            _ => self.inner.member_batches(group, after).await,
+            _ => self.inner.admin().member_batches(group, after).await,
         }
     }
 
@@ -225,7 +225,7 @@ async fn foreign_batch() -> DecidedBatch {
         QuorumCluster::with_driver(config, NODES as u64, durability, machine).open().await;
     let node = strangers.node(NodeId::new(1));
     let decided = node.propose(other_frame(), WITHIN).await.unwrap().accepted().unwrap();
-    let batch = node.decided(GroupId::new(0), decided.position.index).await.unwrap();
+    let batch = node.admin().decided(GroupId::new(0), decided.position.index).await.unwrap();
     Cluster::close(&strangers).await;
     batch
 }
@@ -425,7 +425,7 @@ async fn client_follows_validator_changes() {
         let operators = (1..=NODES as u64).map(|node| {
             let (node, change) = (served.cluster.node(NodeId::new(node)), change.clone());
             let approve = MemberChange::Approve { change, new: Vec::new() };
-            async move { node.change_members(approve, WITHIN).await }
+            async move { node.admin().change_members(approve, WITHIN).await }
         });
         for approved in futures_util::future::join_all(operators).await {
             approved.unwrap();
@@ -446,7 +446,8 @@ async fn client_follows_validator_changes() {
         client.close().await;
     }
     // A client with a known change accepts only a history that contains it.
-    let changes = served.cluster.node(first).member_batches(GroupId::new(0), 0).await.unwrap();
+    let changes =
+        served.cluster.node(first).admin().member_batches(GroupId::new(0), 0).await.unwrap();
     let newest = Header::decode(&changes.last().unwrap().head).unwrap();
     let known = Tip { height: newest.height, id: newest.id() };
     let mut config = config.clone();

@@ -104,7 +104,7 @@ async fn the_leader_is_followed() {
     let client = served.client(&[0, 1, 2]).await;
     until("the client is with the leader", WITHIN, || node_of(&client), |it| *it == leader).await;
     let next = NodeId::new(leader.number() % 3 + 1);
-    client.backend().transfer(GroupId::new(0), next, WITHIN).await.unwrap();
+    client.backend().admin().transfer(GroupId::new(0), next, WITHIN).await.unwrap();
     until("the client is with the new leader", WITHIN, || node_of(&client), |it| *it == next).await;
     client.kv().put(&shard(), b"a", b"1", put()).await.unwrap();
     // A client that knows only a follower stays with it, and the follower forwards its frames.
@@ -180,7 +180,12 @@ struct Collector(Mutex<Vec<Position>>);
 
 #[async_trait]
 impl Handler for Collector {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
         self.0.lock().unwrap().extend(batch.iter().map(|accepted| accepted.position));
         Ok(())
     }
@@ -297,9 +302,9 @@ async fn a_node_that_does_not_serve_is_left_for_one_that_does() {
     let client = served.client(&[0, 1, 2]).await;
     let replicator = client.backend();
     // Removed nodes stay in the waiting state.
-    replicator.transfer(GroupId::new(0), one, WITHIN).await.unwrap();
+    replicator.admin().transfer(GroupId::new(0), one, WITHIN).await.unwrap();
     for node in [two, three] {
-        replicator.change_members(MemberChange::Remove { node }, WITHIN).await.unwrap();
+        replicator.admin().change_members(MemberChange::Remove { node }, WITHIN).await.unwrap();
     }
     for _ in 0..4 {
         let client = served.client(&[0, 1, 2]).await;
@@ -335,13 +340,13 @@ async fn a_node_that_was_removed_is_left_though_its_leader_is_gone() {
     let [one, two, three] = [1, 2, 3].map(NodeId::new);
     let client = served.client(&[0, 1, 2]).await;
     let replicator = client.backend();
-    replicator.transfer(GroupId::new(0), one, WITHIN).await.unwrap();
-    replicator.change_members(MemberChange::Remove { node: three }, WITHIN).await.unwrap();
+    replicator.admin().transfer(GroupId::new(0), one, WITHIN).await.unwrap();
+    replicator.admin().change_members(MemberChange::Remove { node: three }, WITHIN).await.unwrap();
     let removed = || served.cluster.node(three).status();
     let knows = |status: &Status| status.groups[0].reason.is_some();
     until("it knows that it was removed", WITHIN, removed, knows).await;
     assert_eq!(removed().groups[0].leader, Some(one));
-    replicator.transfer(GroupId::new(0), two, WITHIN).await.unwrap();
+    replicator.admin().transfer(GroupId::new(0), two, WITHIN).await.unwrap();
     for node in [0, 1] {
         served.close_endpoint(node).await;
     }
@@ -412,23 +417,20 @@ struct Replies(Mutex<Vec<Option<Reply>>>);
 
 #[async_trait]
 impl Handler for Replies {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
-        self.0.lock().unwrap().extend(batch.iter().map(|_| None));
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
+        assert!(replies.is_none_or(|replies| replies.len() == batch.len()));
+        let reply = |at: usize| replies.map(|replies| Reply::decode(&replies[at]).unwrap());
+        self.0.lock().unwrap().extend((0..batch.len()).map(reply));
         Ok(())
     }
 
     fn wants_replies(&self) -> bool {
         true
-    }
-
-    async fn handle_with_replies(
-        &self,
-        batch: &[Accepted],
-        replies: &[Bytes],
-    ) -> Result<(), HandlerError> {
-        assert_eq!(batch.len(), replies.len());
-        self.0.lock().unwrap().extend(replies.iter().map(|it| Some(Reply::decode(it).unwrap())));
-        Ok(())
     }
 }
 
@@ -489,7 +491,8 @@ async fn client_leaves_a_follower_that_hears_its_leader_but_cannot_reach_it() {
     let (follower, leader) = (NodeId::new(1), NodeId::new(3));
     while served.cluster.leader().await != leader {
         // An election may interrupt the transfer.
-        let _ = served.cluster.node(follower).transfer(GroupId::new(0), leader, WITHIN).await;
+        let _ =
+            served.cluster.node(follower).admin().transfer(GroupId::new(0), leader, WITHIN).await;
     }
     // The client does not know the leader, and reaches only one follower at first.
     served.close_endpoint(1).await;

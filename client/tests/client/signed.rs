@@ -10,7 +10,7 @@ use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_conformance::until_async;
 use quorate_driver_quorum::QuorumDriver;
 use quorate_replicator::{
-    Decision, Durability, Frame, FrameId, LogTime, NodeId, ProposeError, Backend, Session,
+    Backend, Decision, Durability, Frame, FrameId, LogTime, NodeId, ProposeError, Session,
     SessionError, ShardKey, Status,
 };
 use quorate_shard::kv::{Op, PutOptions, ReadOptions};

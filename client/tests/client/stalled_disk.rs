@@ -33,7 +33,7 @@ async fn pending_write_moves_away_from_a_follower_with_a_stalled_disk() {
     let follower = served.cluster.node(FOLLOWER);
     while served.cluster.leader().await != LEADER {
         // An election may interrupt the transfer.
-        let _ = follower.transfer(GroupId::new(0), LEADER, WITHIN).await;
+        let _ = follower.admin().transfer(GroupId::new(0), LEADER, WITHIN).await;
     }
     // The client does not know the leader, and reaches only one follower at first.
     served.close_endpoint(1).await;

@@ -12,9 +12,9 @@ use quorate_client::{Client, ClientConfig, Service};
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_conformance::until;
 use quorate_replicator::{
-    Accepted, AdminError, ClusterId, Commit, Cursor, Decision, Durability, EventStream, Frame,
-    FrameId, GroupId, GroupStatus, Handler, HandlerError, Health, MemberChange, NodeId, Position,
-    ProposeError, Backend, Reply, Resource, Role, Scope, SessionId, ShardKey, Status,
+    Accepted, AdminError, Backend, Bytes, ClusterId, Commit, Cursor, Decision, Durability,
+    EventStream, Frame, FrameId, GroupId, GroupStatus, Handler, HandlerError, Health, MemberChange,
+    NodeId, Position, ProposeError, Reply, Resource, Role, Scope, SessionId, ShardKey, Status,
     SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, Transport as _,
 };
 use quorate_shard::Shards;
@@ -276,7 +276,7 @@ async fn a_refusal_after_a_lost_answer_leaves_it_unknown() {
 #[tokio::test]
 async fn change_refused_after_a_lost_answer_is_unfinished() {
     let remove = async |nodes: Arc<dyn Backend>| {
-        nodes.change_members(MemberChange::Remove { node: NodeId::new(3) }, WITHIN).await
+        nodes.admin().change_members(MemberChange::Remove { node: NodeId::new(3) }, WITHIN).await
     };
     let outcome = ask(vec![], vec![], remove).await;
     assert!(matches!(outcome, Err(AdminError::Refused { .. })), "{outcome:?}");
@@ -328,8 +328,12 @@ struct Ignoring;
 
 #[async_trait]
 impl Handler for Ignoring {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        _: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
         Ok(())
     }
 }

@@ -77,7 +77,7 @@ async fn changes_that_the_connected_node_lacks_come_from_another() {
     assert_eq!(compacted, WatchError::Compacted { wanted: 1, oldest: 2 });
 
     let (one, replicator) = (NodeId::new(1), client.backend());
-    replicator.transfer(replicator.group(&shard()), one, WITHIN).await.unwrap();
+    replicator.admin().transfer(replicator.group(&shard()), one, WITHIN).await.unwrap();
     let node = || replicator.status().node;
     until("the client is with n1, unless n2 leads again", WITHIN, node, |node| {
         *node == one || served.cluster.node(one).status().groups[0].leader != Some(one)

@@ -88,23 +88,12 @@ impl Collector {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[async_trait]
-impl Handler for Collector {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn collect(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
         let _running = Running::begin(self);
         // The collector owns the sender, so waiting cannot fail.
         let _ = self.stalled.subscribe().wait_for(|stalled| !stalled).await;
         let mut state = self.state();
-        let Some(first) = batch.first() else {
-            state.broken = Some("a handler's batch is never empty");
-            return Ok(());
-        };
-        if batch.iter().any(|accepted| accepted.position.group != first.position.group) {
+        if batch.iter().any(|accepted| accepted.position.group != batch[0].position.group) {
             state.broken = Some("a handler's batch holds frames of one group");
         }
         let mutations: Vec<_> = batch
@@ -120,6 +109,13 @@ impl Handler for Collector {
         Ok(())
     }
 
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[async_trait]
+impl Handler for Collector {
     async fn handle_with_cursor(
         &self,
         batch: &[Accepted],
@@ -130,7 +126,7 @@ impl Handler for Collector {
             self.state().broken = Some("a handler's cursor follows its batch");
         }
         if !batch.is_empty() {
-            self.handle(batch).await?;
+            self.collect(batch).await?;
         }
         self.state().cursor = Some(cursor.clone());
         Ok(())

@@ -128,7 +128,7 @@ pub async fn history_id_tells_clusters_apart<F: ReplicatorFactory>(factory: &F) 
     let mut other = None;
     for _ in 0..2 {
         let fixture = Fixture::open("history_id_tells_clusters_apart", factory).await;
-        let id = match fixture.node(0).history_id(WAIT).await {
+        let id = match fixture.node(0).admin().history_id(WAIT).await {
             Ok(id) => id,
             Err(ReadError::NoHistoryId) => return fixture.skip("id of its history").await,
             Err(error) => panic!("{}: a node reports the id; got: {error}", fixture.case),
@@ -138,7 +138,12 @@ pub async fn history_id_tells_clusters_apart<F: ReplicatorFactory>(factory: &F) 
         fixture.cluster.restart(0).await;
         for node in fixture.nodes() {
             fixture.ready(&node).await;
-            assert_eq!(node.history_id(WAIT).await, Ok(id), "{}: the id stays", fixture.case);
+            assert_eq!(
+                node.admin().history_id(WAIT).await,
+                Ok(id),
+                "{}: the id stays",
+                fixture.case
+            );
         }
         fixture.close().await;
     }

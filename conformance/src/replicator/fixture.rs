@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{
-    Commit, Consistency, Cursor, Decision, Frame, FrameId, Backend, Scope, SessionId, ShardKey,
+    Backend, Commit, Consistency, Cursor, Decision, Frame, FrameId, Scope, SessionId, ShardKey,
     Subscription,
 };
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Consistency, Cursor, Decision, EventStream, Frame, FrameId, Health, ProposeError, ReadError,
-    Rejection, Backend, Scope, SubscribeError, SubscriptionEnd,
+    Backend, Consistency, Cursor, Decision, EventStream, Frame, FrameId, Health, ProposeError,
+    ReadError, Rejection, Scope, SubscribeError, SubscriptionEnd,
 };
 
 use super::collector::Collector;
@@ -114,7 +114,7 @@ pub async fn closed_node_fails_every_call<F: ReplicatorFactory>(factory: &F) {
     stalled.stall(true);
     let in_call = fixture.subscribe_with(0, Scope::All, Cursor::beginning(), &stalled).await;
     collector.wait(fixture.case, 3).await;
-    let mut events = node.events();
+    let mut events = node.admin().events();
 
     let clause = fixture.clause("close returns, also when called twice at once");
     let (first, second) = within(&clause, async { tokio::join!(node.close(), node.close()) }).await;
@@ -135,7 +135,7 @@ pub async fn closed_node_fails_every_call<F: ReplicatorFactory>(factory: &F) {
     let late = node.subscribe(Scope::All, Cursor::now(), Arc::new(Collector::default()));
     let late = within(&clause, late).await;
     assert!(matches!(late, Err(SubscribeError::Closed)), "{clause}: subscribe, not {late:?}");
-    let late = within(&clause, node.pinned(&fixture.shard)).await;
+    let late = within(&clause, node.admin().pinned(&fixture.shard)).await;
     assert!(matches!(late, Err(ReadError::Closed)), "{clause}: pinned, not {late:?}");
     assert_eq!(node.status().health, Health::Closed, "{clause}: status");
     assert_eq!(node.health(), Health::Closed, "{clause}: health");

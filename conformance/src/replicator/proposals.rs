@@ -7,8 +7,8 @@ use quorate_replicator::limits::{
     FRAME_BYTES_MAX, PROPOSE_MANY_MAX, REPLY_KEPT_BYTES_MAX, SESSION_UNSETTLED_MAX,
 };
 use quorate_replicator::{
-    Commit, Consistency, Cursor, Decision, Frame, FrameId, LogTime, ProposeError, ReadError,
-    Rejection, BackendExt as _, Reply, Resource, Scope, SessionId,
+    Consistency, Cursor, Decision, Frame, FrameId, LogTime, ProposeError, ReadError, Rejection,
+    Reply, Resource, Scope, SessionId,
 };
 
 use super::factory::ReplicatorFactory;
@@ -232,26 +232,29 @@ pub async fn frame_of_an_ended_session_is_refused<F: ReplicatorFactory>(factory:
     }
     // A node that has not applied the settling or closing frame may validly return the original
     // decision, so wait for all nodes.
-    let everywhere = async |commit: Commit| {
+    let everywhere = async || {
         for node in fixture.nodes() {
-            let applied = node.wait_applied(&fixture.shard, commit.position, WAIT).await;
+            let applied = node.read_barrier(&fixture.shard, Consistency::Linearizable, WAIT).await;
             assert!(applied.is_ok(), "{}: an accepted frame is applied everywhere", fixture.case);
         }
     };
     let settling = Frame { settled: 4, ..fixture.frame(session, 5, "x") };
-    everywhere(fixture.accept(0, settling).await).await;
+    fixture.accept(0, settling).await;
+    everywhere().await;
     for serial in 1..=3 {
         refused("a serial below settled", fixture.frame(session, serial, "x")).await;
     }
     // A serial that was settled without ever being proposed is refused, too.
     let settling = Frame { settled: 10, ..fixture.frame(session, 10, "x") };
-    everywhere(fixture.accept(0, settling).await).await;
+    fixture.accept(0, settling).await;
+    everywhere().await;
     let id = refused("a serial below settled", fixture.frame(session, 7, "x")).await;
     assert!(fixture.journals.lacks(id), "{}: SessionEnded does nothing", fixture.case);
     fixture.accept(0, fixture.frame(session, 10, "x")).await;
 
     let closing = Frame::close_session(session, fixture.shard.clone());
-    everywhere(fixture.accept(0, closing).await).await;
+    fixture.accept(0, closing).await;
+    everywhere().await;
     let id = refused("a session that was closed", fixture.frame(session, 11, "x")).await;
     assert!(fixture.journals.lacks(id), "{}: SessionEnded does nothing", fixture.case);
     refused("a session that was closed", fixture.frame(session, 10, "x")).await;
@@ -277,7 +280,8 @@ pub async fn a_long_reply_is_forgotten<F: ReplicatorFactory>(factory: &F) {
             fixture.case
         );
         // Wait first: a node that has not applied the frame yet would still return the full reply.
-        let applied = fixture.node(1).wait_applied(&fixture.shard, first.position, WAIT).await;
+        let applied =
+            fixture.node(1).read_barrier(&fixture.shard, Consistency::Linearizable, WAIT).await;
         assert!(applied.is_ok(), "{}: an accepted frame is applied everywhere", fixture.case);
         let again = fixture.accept(1, frame).await;
         assert_eq!(again.position, first.position, "{}: the position is kept", fixture.case);
@@ -410,6 +414,22 @@ pub async fn frame_that_settles_itself_is_refused<F: ReplicatorFactory>(factory:
     }
     assert!(fixture.journals.lacks(id), "{}: a refused frame does nothing", fixture.case);
     fixture.accept(0, fixture.frame(session, 2, "x")).await;
+    fixture.close().await;
+}
+
+/// The serials that open and close a session take no payload, because no state machine gets it.
+pub async fn payload_on_a_session_serial_is_refused<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("payload_on_a_session_serial_is_refused", factory).await;
+    let session = fixture.session().await;
+    for serial in [FrameId::OPEN, FrameId::CLOSE] {
+        let refused = fixture.propose(0, fixture.frame(session, serial, "x")).await;
+        assert!(
+            matches!(refused, Err(ProposeError::Invalid { .. })),
+            "{}: a payload on serial {serial} is refused as Invalid; got: {refused:?}",
+            fixture.case
+        );
+    }
+    fixture.accept(0, fixture.frame(session, 1, "x")).await;
     fixture.close().await;
 }
 

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{
-    Consistency, Decision, Frame, FrameId, ReadError, Rejection, BackendExt, SessionId,
-};
+use quorate_replicator::{Consistency, Decision, Frame, FrameId, ReadError, Rejection, SessionId};
 
 use super::factory::ReplicatorFactory;
 use super::fixture::{Fixture, WAIT};
@@ -38,8 +36,6 @@ pub async fn barrier_covers_every_acknowledged_frame<F: ReplicatorFactory>(facto
                     commit.position
                 );
             }
-            let waited = node.wait_applied(&fixture.shard, commit.position, WAIT).await;
-            assert!(waited.is_ok(), "{}: wait_applied: {waited:?}", fixture.case);
         }
     }
     fixture.close().await;

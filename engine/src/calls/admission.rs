@@ -4,7 +4,9 @@ use quorate_driver_api::{DecodedBatch, ProtocolVersion};
 use quorate_replicator::limits::{
     PROPOSE_MANY_MAX, RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX,
 };
-use quorate_replicator::{Frame, GroupId, ProposeError, ReadError, Resource, SubscribeError};
+use quorate_replicator::{
+    Frame, FrameRole, GroupId, ProposeError, ReadError, Resource, SubscribeError,
+};
 use quorate_storage::Index;
 
 use crate::config::CoreConfig;
@@ -46,6 +48,18 @@ impl Admission {
         agreed: ProtocolVersion,
     ) -> Result<(), ProposeError> {
         self.check_limits(frames, load, self.config.bytes_in_flight_max)?;
+        // The state machine never sees these frames, so their payload would be lost.
+        let mut session_frames = frames.iter().filter(|it| it.frame.role() != FrameRole::Mutation);
+        if let Some(HashedFrame { frame, .. }) =
+            session_frames.find(|it| !it.frame.payload.is_empty())
+        {
+            let serial = frame.id.serial;
+            let reason = format!(
+                "serial {serial} opens or closes a session, and takes no payload; number payloads \
+                 from 1, or propose through `Replicator`"
+            );
+            return Err(ProposeError::Invalid { reason });
+        }
         self.check_against(frames.iter().map(|hashed| &hashed.frame), state, agreed)
     }
 

@@ -81,7 +81,7 @@ fn subscriber_may_skip_epochs_without_accepted_frames() {
     let mut harness = harness.inherit(config());
     let second = harness.core.position();
     // A repeated frame takes an index and is not accepted.
-    harness.decide(frame(1, 10, "10")).unwrap();
+    let _ = harness.decide(frame(1, 10, "10")).unwrap();
     let quiet = harness.core.position();
     let harness = harness.inherit(config());
     let third = harness.core.position();
@@ -111,7 +111,7 @@ fn subscriber_may_skip_epochs_without_accepted_frames() {
 fn subscriber_may_skip_batches_without_accepted_frames() {
     let (mut harness, last) = ten();
     // A duplicate is not accepted again.
-    harness.decide(frame(1, 10, "10")).unwrap();
+    let _ = harness.decide(frame(1, 10, "10")).unwrap();
     harness.open_session(3);
     let mut harness = harness.restart(config()).inherit(config());
     decide_all(&mut harness, 11..=11);
@@ -157,7 +157,7 @@ fn subscriber_that_saw_lost_frames_is_sent_to_the_snapshot() {
     // The same holds after another switch, for cursors of both earlier epochs, even at indexes
     // without accepted frames.
     for _ in 0..5 {
-        harness.decide(frame(1, 30, "30")).unwrap();
+        let _ = harness.decide(frame(1, 30, "30")).unwrap();
     }
     let quiet = Position { index: harness.core.position().index - 2, ..last };
     let mut harness = harness.inherit(config());

@@ -67,7 +67,7 @@ fn repeated_open_returns_the_original_position() {
     let mut harness = Harness::open(config());
     let open = Frame::open_session(session(1), shard());
     let first = harness.decide(open.clone());
-    harness.decide(frame(1, 1, "a")).unwrap();
+    let _ = harness.decide(frame(1, 1, "a")).unwrap();
     assert_eq!(harness.decide(open.clone()), first);
     // This holds even if the session ends in the same batch.
     let close = Frame::close_session(session(1), shard());
@@ -153,7 +153,7 @@ fn a_live_session_is_never_evicted_to_make_room() {
     let third = Frame::open_session(session(3), shard());
     let full = ProposeError::Overloaded { resource: Resource::Sessions, limit: 2 };
     assert_eq!(harness.decide(third.clone()), Err(full));
-    harness.decide(Frame::close_session(session(1), shard())).unwrap();
+    let _ = harness.decide(Frame::close_session(session(1), shard())).unwrap();
     assert!(matches!(harness.decide(third), Ok(Decision::Accept(_))));
     accepted(harness.decide(frame(2, 1, "still here")));
 }
@@ -208,7 +208,7 @@ fn replayed_open_frame_does_not_revive_a_session() {
     assert_eq!(harness.decide(open.clone()), Err(ProposeError::SessionEnded));
     // The frame cannot revive the session after its tombstone is evicted, either.
     harness.open_session(2);
-    harness.decide(Frame::close_session(session(2), shard())).unwrap();
+    let _ = harness.decide(Frame::close_session(session(2), shard())).unwrap();
     assert_eq!(harness.decide(open), Ok(Decision::Reject(Rejection::Expired)));
     assert_eq!(harness.decide(frame(1, 1, "a")), Err(ProposeError::SessionEnded));
 }
@@ -262,11 +262,11 @@ fn sessions_survive_restart_from_log_and_from_checkpoint() {
         harness.open_session(1);
         harness.open_session(2);
         let first = accepted(harness.decide(frame(1, 1, "a")));
-        harness.decide(frame(1, 2, "long")).unwrap();
+        let _ = harness.decide(frame(1, 2, "long")).unwrap();
         let late = Frame { valid_until: Some(LogTime::ZERO), ..frame(1, 3, "late") };
         harness.pass(5);
-        harness.decide(late.clone()).unwrap();
-        harness.decide(Frame::close_session(session(2), shard())).unwrap();
+        let _ = harness.decide(late.clone()).unwrap();
+        let _ = harness.decide(Frame::close_session(session(2), shard())).unwrap();
         while !harness.jobs.is_empty() {
             harness.store();
         }
@@ -293,7 +293,7 @@ fn a_session_that_was_stored_and_then_closed_stays_closed() {
     while !harness.jobs.is_empty() {
         harness.store();
     }
-    harness.decide(Frame::close_session(session(2), shard())).unwrap();
+    let _ = harness.decide(Frame::close_session(session(2), shard())).unwrap();
     while !harness.jobs.is_empty() {
         harness.store();
     }
@@ -312,10 +312,10 @@ fn late_copies_do_not_bring_an_ended_session_back() {
             CheckpointPolicy { log_bytes: if store { 1 } else { 1 << 40 }, ..config.checkpoint };
         let mut harness = Harness::open(config.clone());
         let (open, once) = (Frame::open_session(session(1), shard()), frame(1, 1, "once"));
-        harness.decide(open.clone()).unwrap();
+        let _ = harness.decide(open.clone()).unwrap();
         accepted(harness.decide(once.clone()));
         if close {
-            harness.decide(Frame::close_session(session(1), shard())).unwrap();
+            let _ = harness.decide(Frame::close_session(session(1), shard())).unwrap();
         } else {
             harness.pass(1001);
             harness.open_session(2);
@@ -345,7 +345,7 @@ fn tombstones_are_limited_separately_from_live_sessions() {
     let mut harness = Harness::open(config.clone());
     for number in 1..=9 {
         harness.open_session(number);
-        harness.decide(Frame::close_session(session(number), shard())).unwrap();
+        let _ = harness.decide(Frame::close_session(session(number), shard())).unwrap();
         harness.pass(1);
     }
     harness.open_session(20);

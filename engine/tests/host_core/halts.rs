@@ -67,7 +67,7 @@ fn read(node: &mut Harness) {
 fn bounded_read_waits_until_the_rewind_has_rebuilt_the_state() {
     let mut node = open();
     node.open_session(1);
-    node.decide(frame(1, 1, "first")).unwrap();
+    let _ = node.decide(frame(1, 1, "first")).unwrap();
     read(&mut node);
     node.run();
     assert!(matches!(node.reads.pop(), Some((_, Ok(_)))));

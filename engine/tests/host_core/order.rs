@@ -156,7 +156,7 @@ fn a_full_disk_refuses_proposals_and_nothing_else() {
 fn state_machine_deadline_triggers_exactly_one_empty_batch() {
     let mut harness = Harness::open(config());
     harness.open_session(1);
-    harness.decide(frame(1, 1, "alarm")).unwrap();
+    let _ = harness.decide(frame(1, 1, "alarm")).unwrap();
     let applied = harness.core.status().applied;
     let wake = harness.core.wake_at(harness.now).unwrap();
     assert_eq!(wake, harness.now + Duration::from_millis(50));
@@ -190,7 +190,7 @@ fn log_time_keeps_pace_under_load_and_goes_on_after_a_restart() {
     let mut harness = harness.restart(config());
     assert_eq!(harness.core.status().log_time, log_time);
     harness.pass(30);
-    harness.decide(frame(1, 51, "x")).unwrap();
+    let _ = harness.decide(frame(1, 51, "x")).unwrap();
     assert_eq!(harness.core.status().log_time, log_time.plus_ms(30));
 }
 
@@ -204,7 +204,7 @@ fn checkpoints_free_the_log_down_to_what_is_retained() {
     let payload = "x".repeat(100 << 10);
     let mut history = harness.core.status().history;
     for serial in 1..=100 {
-        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
         assert_ne!(std::mem::replace(&mut history, harness.core.status().history), history);
         while !harness.jobs.is_empty() {
             harness.store();
@@ -226,7 +226,7 @@ fn one_checkpoint_runs_at_a_time_and_later_frames_go_on() {
     harness.open_session(1);
     assert_eq!(harness.jobs.len(), 1);
     for serial in 1..=5 {
-        harness.decide(frame(1, serial, "x")).unwrap();
+        let _ = harness.decide(frame(1, serial, "x")).unwrap();
     }
     assert_eq!(harness.jobs.len(), 1, "a second checkpoint began while the first was being stored");
     // The job holds the state from the start of the checkpoint, regardless of when it is stored.
@@ -253,7 +253,7 @@ fn without_stored_checkpoints_the_log_is_freed_all_the_same() {
     harness.open_session(1);
     let payload = "x".repeat(100 << 10);
     for serial in 1..=50 {
-        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
     }
     assert!(harness.jobs.is_empty());
     assert!(harness.first > 20, "the log begins at {}", harness.first);
@@ -265,7 +265,7 @@ fn replay_of_few_large_frames_takes_several_turns() {
     let (mut harness, payload) = (Harness::open(config()), "x".repeat(900 << 10));
     harness.open_session(1);
     for serial in 1..=14 {
-        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
     }
     let applied = harness.core.status().applied;
     let harness = harness.restart(config());
@@ -286,7 +286,8 @@ fn retained_log_survives_restarts() {
             if serial % 25 == 0 {
                 harness = harness.restart(config.clone());
             }
-            harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+            let _ =
+                harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
             while !harness.jobs.is_empty() {
                 harness.store();
             }
@@ -312,7 +313,7 @@ fn a_node_that_restarts_often_trims_its_log() {
     harness.open_session(1);
     let runs = 8;
     for serial in 1..=runs * 20 {
-        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
         while !harness.jobs.is_empty() {
             harness.store();
         }

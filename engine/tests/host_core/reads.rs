@@ -40,7 +40,7 @@ fn the_decision_of_a_frame_can_be_asked_for() {
     let mut harness = Harness::open(config());
     harness.open_session(1);
     let made = harness.decide(frame(1, 1, "a")).unwrap();
-    harness.decide(Frame { settled: 3, ..frame(1, 3, "c") }).unwrap();
+    let _ = harness.decide(Frame { settled: 3, ..frame(1, 3, "c") }).unwrap();
     let mut ask = |number, serial| {
         let responder = harness.number();
         let id = FrameId { session: session(number), serial };

@@ -10,7 +10,7 @@ fn reclaim_halves_the_log_but_never_passes_the_stored_checkpoint() {
     harness.open_session(1);
     let payload = "x".repeat(256 << 10);
     for serial in 1..=9 {
-        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
     }
     for _ in 0..3 {
         harness.core.reclaim_log();

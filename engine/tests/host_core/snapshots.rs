@@ -13,7 +13,7 @@ fn snapshot(line: &str) -> Stored {
     let mut harness = Harness::open(config);
     harness.open_session(1);
     harness.store();
-    harness.decide(frame(1, 1, line)).unwrap();
+    let _ = harness.decide(frame(1, 1, line)).unwrap();
     harness.store();
     harness.stored.expect("it was stored")
 }

@@ -43,7 +43,7 @@ pub(crate) fn handle(harness: &mut Harness, id: SubscriptionId) -> Vec<String> {
 
 pub(crate) fn decide_all(harness: &mut Harness, serials: std::ops::RangeInclusive<u64>) {
     for serial in serials {
-        harness.decide(frame(1, serial, &serial.to_string())).unwrap();
+        let _ = harness.decide(frame(1, serial, &serial.to_string())).unwrap();
     }
 }
 
@@ -91,7 +91,7 @@ fn stalled_subscriber_buffers_nothing_and_resumes() {
     // While the subscriber handles the first chunk, 30 MiB are decided, more than the cache holds.
     for serial in 2..=301 {
         let payload = format!("{serial}{}", " ".repeat(100_000));
-        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
     }
     assert_eq!(harness.chunks.len(), 1, "one chunk at a time");
     let handled = handle(&mut harness, id);
@@ -121,7 +121,7 @@ fn a_scope_filters_and_the_cursor_moves_all_the_same() {
     for serial in 1..=6 {
         let shard = if serial % 2 == 0 { other.clone() } else { shard() };
         let payload = serial.to_string();
-        harness.decide(Frame { shard, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { shard, ..frame(1, serial, &payload) }).unwrap();
     }
     for (scope, wanted) in [
         (Scope::Shard(other.clone()), vec!["2", "4", "6"]),
@@ -146,7 +146,7 @@ fn trimmed_and_future_cursors_are_reported() {
     harness.open_session(1);
     let payload = "x".repeat(500 << 10);
     for serial in 1..=10 {
-        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
         while !harness.jobs.is_empty() {
             harness.store();
         }
@@ -172,12 +172,12 @@ fn trimming(large: u64) -> (CoreConfig, Harness) {
     config.retain = Retain { bytes: 0, ..config.retain };
     let mut harness = Harness::open(config.clone());
     harness.open_session(1);
-    harness.decide(frame(1, 1, "1")).unwrap();
-    harness.decide(frame(1, 1, "1")).unwrap();
+    let _ = harness.decide(frame(1, 1, "1")).unwrap();
+    let _ = harness.decide(frame(1, 1, "1")).unwrap();
     assert_eq!(harness.decide(frame(1, 1, "other")), Ok(Decision::Reject(Rejection::IdReused)));
     let payload = "x".repeat(500 << 10);
     for serial in 2..2 + large {
-        harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
+        let _ = harness.decide(Frame { settled: serial, ..frame(1, serial, &payload) }).unwrap();
     }
     (config, harness)
 }

@@ -73,14 +73,14 @@ pub(crate) fn next_batch(harness: &Harness, protocol: ProtocolVersion) -> Entry 
 fn held_node_writes_the_released_formats_until_it_is_let_go() {
     let mut harness = Harness::open(checkpointing(ProtocolVersion::V1));
     harness.open_session(1);
-    harness.decide(frame(1, 1, "a")).unwrap();
+    let _ = harness.decide(frame(1, 1, "a")).unwrap();
     store_all(&mut harness);
     assert!(harness.entries.iter().all(|entry| format_of(entry) == 1));
     assert_eq!((protocol(&harness), harness.stored.as_ref().unwrap().words[1]), (1, 3));
 
     let mut harness = harness.restart(checkpointing(ProtocolVersion::V2));
     assert_eq!(protocol(&harness), 1, "only a batch raises the version");
-    harness.decide(frame(1, 2, "b")).unwrap();
+    let _ = harness.decide(frame(1, 2, "b")).unwrap();
     store_all(&mut harness);
     assert_eq!(format_of(harness.entries.last().unwrap()), 3);
     assert_eq!((protocol(&harness), harness.stored.as_ref().unwrap().words[1]), (2, 4));
@@ -92,12 +92,12 @@ fn version_survives_replay_checkpoint_and_driver_switch_on_a_held_node() {
     let mut harness = Harness::open(held());
     harness.open_session(1);
     let mut harness = harness.restart(config());
-    harness.decide(frame(1, 1, "a")).unwrap();
+    let _ = harness.decide(frame(1, 1, "a")).unwrap();
     let history = harness.core.status().history;
 
     let mut harness = harness.restart(held());
     assert_eq!((protocol(&harness), harness.core.status().history), (6, history));
-    harness.decide(frame(1, 2, "b")).unwrap();
+    let _ = harness.decide(frame(1, 2, "b")).unwrap();
     assert_eq!(format_of(harness.entries.last().unwrap()), 11);
     store_all(&mut harness);
     assert_eq!(harness.stored.as_ref().unwrap().index, 3, "nothing is left to replay");
@@ -114,7 +114,7 @@ fn single_node_raises_old_data_with_its_first_write_and_not_by_opening() {
     harness.pass(1000);
     harness.run();
     assert_eq!((protocol(&harness), harness.core.status().applied), (4, 1));
-    harness.decide(frame(1, 1, "a")).unwrap();
+    let _ = harness.decide(frame(1, 1, "a")).unwrap();
     assert_eq!(protocol(&harness), 6);
 }
 

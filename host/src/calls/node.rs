@@ -11,13 +11,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_engine::engine::{Admin, Inspector};
+use quorate_engine::engine::{Admin as EngineRequest, Inspector};
 use quorate_engine::{HashedFrame, ProvedBatch, checkpoint_position};
 use quorate_replicator::{
-    AdminError, BackupRequest, BackupSource, BackupSourceError, Capabilities, Capability, Clock,
-    CloseError, Consistency, Cursor, DecidedBatch, Decision, Durability, EventStream, Frame,
-    FrameId, FrameRole, GroupId, GroupStatus, Handler, Health, HistoryId, MemberChange, Metrics,
-    NodeId, Pinned, Position, ProposeError, ReadError, Backend, BackendExt as _, Resource,
+    Admin, AdminError, Backend, BackendExt as _, BackupRequest, BackupSource, BackupSourceError,
+    Capabilities, Capability, Clock, CloseError, Consistency, Cursor, DecidedBatch, Decision,
+    Durability, EventStream, Frame, FrameId, FrameRole, GroupId, GroupStatus, Handler, Health,
+    HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Resource,
     Route, Scope, ShardKey, Signer, Status, SubscribeError, Subscription, Transport,
     join_unordered, routed_barrier,
 };
@@ -232,10 +232,6 @@ impl Backend for HostNode {
         self.start_subscription(scope, from, handler).await
     }
 
-    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
-        self.identify_history(within).await
-    }
-
     async fn read_barrier(
         &self,
         shard: &ShardKey,
@@ -268,56 +264,6 @@ impl Backend for HostNode {
 
     fn poll_budget(&self, context: &mut Context<'_>) -> Poll<()> {
         coop::poll_proceed(context).map(|budget| budget.made_progress())
-    }
-
-    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        if *self.shared.closing.borrow() {
-            return Err(ReadError::Closed);
-        }
-        let group_index = self.group_index(shard);
-        let store = self.checkpoints.get(group_index).ok_or(ReadError::NoCheckpoint)?;
-        let store = store.upgrade().ok_or(ReadError::Closed)?;
-        let pin = store
-            .pin()
-            .map_err(|error| ReadError::Checkpoint { problem: error.to_string() })?
-            .ok_or(ReadError::NoCheckpoint)?;
-        let group = self.group(shard);
-        let position = checkpoint_position(group, pin.meta().index, &pin.meta().position)
-            .map_err(|error| ReadError::Checkpoint { problem: error.to_string() })?;
-        Ok(Arc::new(HostPinned { pin, position }))
-    }
-
-    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
-        let deadline = self.deadline(within);
-        // One thread stores all checkpoints, so asking the groups together would gain nothing.
-        for group in 0..self.groups as usize {
-            self.ask_group(group, deadline, |responder| ForGroup::Checkpoint(deadline, responder))
-                .await?;
-        }
-        Ok(())
-    }
-
-    async fn backup(
-        &self,
-        request: BackupRequest,
-        within: Duration,
-    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
-        let deadline = self.deadline(within);
-        for shard in self.shard_of_each_active_group() {
-            let left = deadline.saturating_sub(self.clock.now());
-            let passed = self.read_barrier(&shard, request.consistency, left).await;
-            passed.map_err(BackupSourceError::new)?;
-        }
-        let source = self.backups.begin(&request, within).await?;
-        // A backup with local consistency skips the confirmation, so that it works without a
-        // majority.
-        for group in (0..self.groups as usize).filter(|_| request.consistency != Consistency::Local)
-        {
-            let deadline = self.deadline(within);
-            let confirm = |responder| ForGroup::Confirm(deadline, responder);
-            self.ask_group(group, deadline, confirm).await.map_err(BackupSourceError::new)?;
-        }
-        Ok(source)
     }
 
     fn group(&self, shard: &ShardKey) -> GroupId {
@@ -357,42 +303,28 @@ impl Backend for HostNode {
         self.current_health(health)
     }
 
-    fn metrics(&self) -> Metrics {
-        let mut metrics = self.shared.status_cache().metrics.clone();
-        metrics.inbox_commands = self.shared.inbox.waiting() as u64;
-        metrics.failed_subscriptions = self.failed_subscriptions.load(Ordering::Relaxed);
-        metrics.log_bytes = self.reader.segments() as u64 * self.segment_bytes;
-        metrics.disk_free_bytes = self.disk.free_bytes();
-        metrics
+    fn signer(&self) -> io::Result<Option<Signer>> {
+        let inspector = self.inspectors.first().and_then(Option::as_ref);
+        inspector.map_or(Ok(None), |inspector| inspector.signer(self.routing.home_groups))
     }
 
-    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
-        let group_index = self.existing(group).map_err(|reason| ReadError::NoProof { reason })?;
-        let refused = |refused| self.read_refused(refused);
-        let make_command = |responder| ForGroup::Decided(index, responder);
-        match self.request(group_index, make_command, refused, ReadError::Closed).await? {
-            ProvedBatch::Here(batch) => Ok(batch),
-            ProvedBatch::Nothing(reason) => Err(ReadError::NoProof { reason }),
-            ProvedBatch::InLog => {
-                let reader = self.reader.clone();
-                // Reading may wait for the disk.
-                let read = self.runtime.spawn_blocking(move || proved::read(&reader, group, index));
-                read.await.unwrap_or(Err(ReadError::Closed))
-            }
+    async fn close(&self) -> Result<(), CloseError> {
+        self.begin_close();
+        let mut closed = self.shared.closed.subscribe();
+        let outcome = closed.wait_for(Option::is_some).await;
+        match outcome.expect("self owns the sender").clone().expect("wait_for returned Some") {
+            Ok(()) => Ok(()),
+            Err(cause) => Err(CloseError::Faulted { cause }),
         }
     }
 
-    async fn member_batches(
-        &self,
-        group: GroupId,
-        after: u64,
-    ) -> Result<Vec<DecidedBatch>, ReadError> {
-        let group_index = self.existing(group).map_err(|reason| ReadError::NoProof { reason })?;
-        let refused = |refused| self.read_refused(refused);
-        let make_command = |responder| ForGroup::MemberBatches(after, responder);
-        self.request(group_index, make_command, refused, ReadError::Closed).await
+    fn admin(&self) -> &dyn Admin {
+        self
     }
+}
 
+#[async_trait]
+impl Admin for HostNode {
     async fn change_members(
         &self,
         change: MemberChange,
@@ -404,7 +336,8 @@ impl Backend for HostNode {
         }
         let deadline = self.deadline(within);
         let is_approval = matches!(change, MemberChange::Approve { .. });
-        let change = |group| self.admin(group, Admin::Change(change.clone()), deadline);
+        let change =
+            |group| self.ask_engine(group, EngineRequest::Change(change.clone()), deadline);
         let (from, at_once) = if is_approval {
             // Approve in all groups at once. The first group may not finish during this call,
             // because the other operators may approve later.
@@ -442,12 +375,12 @@ impl Backend for HostNode {
         within: Duration,
     ) -> Result<(), AdminError> {
         let group = self.existing(group).map_err(|reason| AdminError::Refused { reason })?;
-        self.admin(group, Admin::Transfer(to), self.deadline(within)).await
+        self.ask_engine(group, EngineRequest::Transfer(to), self.deadline(within)).await
     }
 
     async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
         let group = self.existing(group).map_err(|reason| AdminError::Refused { reason })?;
-        self.admin(group, Admin::Campaign, self.deadline(within)).await
+        self.ask_engine(group, EngineRequest::Campaign, self.deadline(within)).await
     }
 
     async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
@@ -456,34 +389,109 @@ impl Backend for HostNode {
         self.ask_group(group, deadline, |responder| ForGroup::Compare(deadline, responder)).await
     }
 
-    fn signer(&self) -> io::Result<Option<Signer>> {
-        let inspector = self.inspectors.first().and_then(Option::as_ref);
-        inspector.map_or(Ok(None), |inspector| inspector.signer(self.routing.home_groups))
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        let deadline = self.deadline(within);
+        // One thread stores all checkpoints, so asking the groups together would gain nothing.
+        for group in 0..self.groups as usize {
+            self.ask_group(group, deadline, |responder| ForGroup::Checkpoint(deadline, responder))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn backup(
+        &self,
+        request: BackupRequest,
+        within: Duration,
+    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
+        let deadline = self.deadline(within);
+        for shard in self.shard_of_each_active_group() {
+            let left = deadline.saturating_sub(self.clock.now());
+            let passed = self.read_barrier(&shard, request.consistency, left).await;
+            passed.map_err(BackupSourceError::new)?;
+        }
+        let source = self.backups.begin(&request, within).await?;
+        // A backup with local consistency skips the confirmation, so that it works without a
+        // majority.
+        for group in (0..self.groups as usize).filter(|_| request.consistency != Consistency::Local)
+        {
+            let deadline = self.deadline(within);
+            let confirm = |responder| ForGroup::Confirm(deadline, responder);
+            self.ask_group(group, deadline, confirm).await.map_err(BackupSourceError::new)?;
+        }
+        Ok(source)
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        self.identify_history(within).await
+    }
+
+    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
+        if *self.shared.closing.borrow() {
+            return Err(ReadError::Closed);
+        }
+        let group_index = self.group_index(shard);
+        let store = self.checkpoints.get(group_index).ok_or(ReadError::NoCheckpoint)?;
+        let store = store.upgrade().ok_or(ReadError::Closed)?;
+        let pin = store
+            .pin()
+            .map_err(|error| ReadError::Checkpoint { problem: error.to_string() })?
+            .ok_or(ReadError::NoCheckpoint)?;
+        let group = self.group(shard);
+        let position = checkpoint_position(group, pin.meta().index, &pin.meta().position)
+            .map_err(|error| ReadError::Checkpoint { problem: error.to_string() })?;
+        Ok(Arc::new(HostPinned { pin, position }))
     }
 
     fn events(&self) -> EventStream {
         self.shared.listeners.listen()
     }
 
-    async fn close(&self) -> Result<(), CloseError> {
-        self.begin_close();
-        let mut closed = self.shared.closed.subscribe();
-        let outcome = closed.wait_for(Option::is_some).await;
-        match outcome.expect("self owns the sender").clone().expect("wait_for returned Some") {
-            Ok(()) => Ok(()),
-            Err(cause) => Err(CloseError::Faulted { cause }),
+    fn metrics(&self) -> Metrics {
+        let mut metrics = self.shared.status_cache().metrics.clone();
+        metrics.inbox_commands = self.shared.inbox.waiting() as u64;
+        metrics.failed_subscriptions = self.failed_subscriptions.load(Ordering::Relaxed);
+        metrics.log_bytes = self.reader.segments() as u64 * self.segment_bytes;
+        metrics.disk_free_bytes = self.disk.free_bytes();
+        metrics
+    }
+
+    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
+        let group_index = self.existing(group).map_err(|reason| ReadError::NoProof { reason })?;
+        let refused = |refused| self.read_refused(refused);
+        let make_command = |responder| ForGroup::Decided(index, responder);
+        match self.request(group_index, make_command, refused, ReadError::Closed).await? {
+            ProvedBatch::Here(batch) => Ok(batch),
+            ProvedBatch::Nothing(reason) => Err(ReadError::NoProof { reason }),
+            ProvedBatch::InLog => {
+                let reader = self.reader.clone();
+                // Reading may wait for the disk.
+                let read = self.runtime.spawn_blocking(move || proved::read(&reader, group, index));
+                read.await.unwrap_or(Err(ReadError::Closed))
+            }
         }
+    }
+
+    async fn member_batches(
+        &self,
+        group: GroupId,
+        after: u64,
+    ) -> Result<Vec<DecidedBatch>, ReadError> {
+        let group_index = self.existing(group).map_err(|reason| ReadError::NoProof { reason })?;
+        let refused = |refused| self.read_refused(refused);
+        let make_command = |responder| ForGroup::MemberBatches(after, responder);
+        self.request(group_index, make_command, refused, ReadError::Closed).await
     }
 }
 
 impl HostNode {
-    async fn admin(
+    async fn ask_engine(
         &self,
         group: usize,
-        admin: Admin,
+        request: EngineRequest,
         deadline: Duration,
     ) -> Result<(), AdminError> {
-        self.ask_group(group, deadline, |responder| ForGroup::Admin(admin, deadline, responder))
+        self.ask_group(group, deadline, |responder| ForGroup::Admin(request, deadline, responder))
             .await
     }
 

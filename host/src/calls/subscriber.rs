@@ -69,7 +69,7 @@ async fn handle_chunks(
     let (cancelled, given) = (control.cancelled.subscribe(), control.cursor());
     let mut task = Task { control, handler, inbox, events, cancelled, closing, given };
     let Err(end) = task.run(departure).await;
-    guard.end = Some(end);
+    guard.end = Some(task.last_call(end).await);
 }
 
 struct Task<'a> {
@@ -127,6 +127,14 @@ impl Task<'_> {
         }
     }
 
+    /// Calls the handler without frames if the node closes. The handler may flush on that call, and
+    /// a driver switch needs the newest cursor.
+    async fn last_call(&mut self, end: SubscriptionEnd) -> SubscriptionEnd {
+        let SubscriptionEnd::Cancelled { cursor } = &end else { return end };
+        self.given = cursor.clone();
+        self.call(&[], None).await.err().unwrap_or(end)
+    }
+
     /// Waits for the next event, and passes the cursor to the handler whenever that is due.
     async fn next_event(&mut self) -> Result<SubscriptionEvent, SubscriptionEnd> {
         loop {
@@ -140,14 +148,13 @@ impl Task<'_> {
                 },
                 _ = self.closing.wait_for(|closing| *closing) => true,
             };
-            // A driver switch may follow a close, and then needs the newest cursor.
             let cursor = self.control.cursor();
+            if is_last {
+                return Err(SubscriptionEnd::Cancelled { cursor });
+            }
             if cursor != self.given {
                 self.given = cursor;
                 self.call(&[], None).await?;
-            }
-            if is_last {
-                return Err(SubscriptionEnd::Cancelled { cursor: self.control.cursor() });
             }
             // After a slow call the cursor is due again, but frames must get their turn.
             if let Ok(event) = self.events.try_recv() {

@@ -64,6 +64,7 @@ impl Rounds {
                 let Self { groups, schedule, shared, .. } = self;
                 self.spreads.add(now, parts, deadline, Groups { slots: groups, schedule, shared });
             }
+            Command::Park(call) => self.parked.add(call),
             Command::Packet(from, group, packet, permit) => {
                 if let Some(network) = &mut self.network
                     && network.heard(from, now)
@@ -103,7 +104,10 @@ impl Rounds {
             Command::FetchDamaged(group, fetch) => self.postpone_fetch(now, group, fetch),
             Command::Tick => {}
             Command::Measured(sample) => self.room.iter_mut().for_each(|it| it.measured(sample)),
-            Command::Close => self.begin_close(now),
+            Command::Close => {
+                self.parked.wake_all();
+                self.begin_close(now);
+            }
         }
     }
 

@@ -18,6 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::disk::room::{Sample, Shortage};
 use crate::peers::snapshots::SnapshotReport;
+use crate::threads::parked::ParkedCall;
 use crate::threads::waiters::{
     AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber, Timed,
 };
@@ -29,6 +30,8 @@ pub(crate) enum Command {
     Group(usize, ForGroup),
     /// Frames for several groups. Either all of them are admitted or none.
     ProposeSpread(Vec<SpreadPart>, Duration),
+    /// A proposal that waits before it is admitted.
+    Park(ParkedCall),
     /// A packet from a peer, and the permit that counts it against the channel's queue limit.
     Packet(NodeId, usize, Packet, OwnedSemaphorePermit),
     /// Requests where all groups stand at one instant, for a backup.

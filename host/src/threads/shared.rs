@@ -173,6 +173,11 @@ impl StatusCache {
         group < self.groups.len() && !has_failed && !self.waiting.contains(&group)
     }
 
+    /// Returns whether the node lacks space only until its next checkpoints.
+    pub(crate) const fn awaits_space(&self) -> bool {
+        self.full && self.awaits_checkpoint && !self.closing
+    }
+
     pub(crate) fn stopped_groups(&self) -> Vec<usize> {
         self.stopped.keys().copied().collect()
     }

@@ -23,7 +23,7 @@ async fn backup_waits_for_a_snapshot_and_has_its_state() {
         let commit = nodes[0].propose(opened, LONG).await.unwrap().accepted().unwrap();
         for node in nodes {
             node.read_barrier(&shard(), Consistency::Linearizable, LONG).await.unwrap();
-            node.checkpoint(LONG).await.unwrap();
+            node.admin().checkpoint(LONG).await.unwrap();
         }
         commit.position.index
     };
@@ -35,10 +35,10 @@ async fn backup_waits_for_a_snapshot_and_has_its_state() {
     let node = cluster.start(LOST).await.unwrap();
 
     let request = || BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-    let refusal = node.backup(request(), Duration::from_millis(50)).await.unwrap_err();
+    let refusal = node.admin().backup(request(), Duration::from_millis(50)).await.unwrap_err();
     assert!(refusal.problem.contains("snapshot; try again"), "{refusal}");
     let heal = async { cluster.cut_all(false) };
-    let (source, ()) = tokio::join!(biased; node.backup(request(), LONG), heal);
+    let (source, ()) = tokio::join!(biased; node.admin().backup(request(), LONG), heal);
     let mut source = source.unwrap();
     let checkpoint = source.head().groups[0].checkpoint.as_ref().unwrap();
     assert!(checkpoint.index >= index, "the backup has the state that the node gave up");

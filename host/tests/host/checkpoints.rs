@@ -8,8 +8,8 @@ use quorate_conformance::until;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Event, Frame,
-    GroupId, MonotonicClock, NodeId, Outcomes, Pair, Backend, RestoreError, SessionId, ShardKey,
+    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Event,
+    Frame, GroupId, MonotonicClock, NodeId, Outcomes, Pair, RestoreError, SessionId, ShardKey,
     StateMachine,
 };
 use quorate_storage::SimDisk;
@@ -31,9 +31,10 @@ async fn closing_node_stores_a_cheap_checkpoint_and_no_other() {
             Nodes::with_driver(local, 1, Durability::Disk, Box::new(counter)).open().await;
         let (id, payload) = (NodeId::new(1), vec![7; payload_bytes]);
         let node = cluster.node(id);
-        node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
+        let _ = node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
         for serial in 1..=frames {
-            node.propose(frame(SESSION, serial, serial, payload.clone()), LONG).await.unwrap();
+            let _ =
+                node.propose(frame(SESSION, serial, serial, payload.clone()), LONG).await.unwrap();
         }
         let applied = node.status().groups[0].applied;
         cluster.stop(id).await;
@@ -112,7 +113,7 @@ async fn frames_are_applied_while_a_checkpoint_is_written() {
     let env = Env::new(NodeId::new(1), directory.path(), Arc::new(MonotonicClock::new()), 1);
     let hosted = Hosted::new(Local, config);
     let node = hosted.open(LocalConfig::default(), env, Box::new(machine)).await.unwrap();
-    let mut events = node.events();
+    let mut events = node.admin().events();
 
     // The first batch makes a checkpoint due.
     accept(&*node, Frame::open_session(SESSION, shard())).await;
@@ -204,7 +205,7 @@ async fn pin_that_outlives_its_node_does_not_touch_the_files() {
     accept(&*node, Frame::open_session(SESSION, shard())).await;
     let checkpoint = |node: &dyn Backend| node.status().groups[0].checkpoint;
     until("the first is stored", LONG / 10, || checkpoint(&*node), |index| *index == 1).await;
-    let pinned = node.pinned(&shard()).await.unwrap();
+    let pinned = node.admin().pinned(&shard()).await.unwrap();
     node.close().await.unwrap();
 
     let node = open().await;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use async_trait::async_trait;
 use quorate_conformance::replicator::{Cluster, replicator};
 use quorate_driver_local::LocalConfig;
-use quorate_replicator::{Durability, Backend};
+use quorate_replicator::{Backend, Durability};
 
 use crate::cluster::Nodes;
 use crate::stallable::Stallable;

@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted, LogConfig};
 use quorate_replicator::{
-    Accepted, Clock, CloseError, Cursor, Decision, Driver, Env, Event, Frame, Handler,
-    HandlerError, Health, MonotonicClock, NodeId, ProposeError, Backend, Scope, SessionId,
+    Accepted, Backend, Bytes, Clock, CloseError, Cursor, Decision, Driver, Env, Event, Frame,
+    Handler, HandlerError, Health, MonotonicClock, NodeId, ProposeError, Scope, SessionId,
     StateMachine, SubscriptionEnd,
 };
 use quorate_storage::{Fault, Keep, SimDisk};
@@ -52,7 +52,7 @@ async fn open_with(
 async fn fails(fault: Fault, operation: u64) {
     let disk = SimDisk::new(1);
     let node = open(&disk).await;
-    let mut events = node.events();
+    let mut events = node.admin().events();
     disk.fail_at(disk.ops() + operation, fault);
     // Some frames are accepted before the fault.
     let mut accepted = 0;
@@ -130,8 +130,15 @@ struct Panics;
 
 #[async_trait]
 impl Handler for Panics {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
         panic!("injected panic");
     }
 }
@@ -139,7 +146,7 @@ impl Handler for Panics {
 #[tokio::test]
 async fn a_handler_that_panics_ends_its_subscription() {
     let node = open(&SimDisk::new(1)).await;
-    node.propose(frame(SESSION, 1, 0, vec![1]), LONG).await.unwrap();
+    let _ = node.propose(frame(SESSION, 1, 0, vec![1]), LONG).await.unwrap();
     let handler = Arc::new(Panics);
     let subscription = node.subscribe(Scope::All, Cursor::beginning(), handler).await.unwrap();
     let end = subscription.ended().await;

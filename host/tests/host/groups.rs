@@ -10,9 +10,9 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::{Engine, EngineDriver, Opening, Output};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Accepted, Capabilities, Cursor, Decision, Driver, Durability, Env, Frame, FrameId, GroupId,
-    Handler, HandlerError, MonotonicClock, NodeId, Position, ProposeError, Backend, Resource,
-    Scope, SessionId, ShardKey, SubscribeError,
+    Accepted, Backend, Bytes, Capabilities, Cursor, Decision, Driver, Durability, Env, Frame,
+    FrameId, GroupId, Handler, HandlerError, MonotonicClock, NodeId, Position, ProposeError,
+    Resource, Scope, SessionId, ShardKey, SubscribeError,
 };
 use tokio::sync::Notify;
 
@@ -74,8 +74,15 @@ struct Stalled(Notify);
 
 #[async_trait]
 impl Handler for Stalled {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
         self.0.notify_one();
         std::future::pending().await
     }
@@ -92,7 +99,7 @@ async fn subscriber_stalled_in_one_group_advances_in_another() {
     let stalled = Arc::<Stalled>::clone(&handler);
     let subscription = node.subscribe(scope, Cursor::beginning(), stalled).await.unwrap();
     for (shard, serial) in [(&first, 1), (&second, 2)] {
-        node.propose(Frame::open_session(SESSION, shard.clone()), LONG).await.unwrap();
+        let _ = node.propose(Frame::open_session(SESSION, shard.clone()), LONG).await.unwrap();
         let accepted = node.propose(frame(shard, serial), LONG).await;
         assert!(matches!(accepted, Ok(Decision::Accept(_))), "{accepted:?}");
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Frame, Health,
-    MonotonicClock, NodeId, Outcomes, Backend, RestoreError, SessionId, StateMachine,
+    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Frame,
+    Health, MonotonicClock, NodeId, Outcomes, RestoreError, SessionId, StateMachine,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -62,7 +62,7 @@ async fn open(inline_rounds: bool, may_block: bool) -> (Arc<dyn Backend>, Thread
     let machine = Traced { counter: Counter::default(), may_block, threads: Arc::clone(&threads) };
     let hosted = Hosted::new(Local, config);
     let node = hosted.open(LocalConfig::default(), env, Box::new(machine)).await.unwrap();
-    node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
+    let _ = node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
     (node, threads)
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use quorate_driver_local::LocalConfig;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Consistency, Decision, Driver, Durability, Env, Frame, Health, MonotonicClock, NodeId,
-    ProposeError, ReadError, Backend, SessionId,
+    Backend, Consistency, Decision, Driver, Durability, Env, Frame, Health, MonotonicClock, NodeId,
+    ProposeError, ReadError, SessionId,
 };
 
 use crate::counter::{Counter, frame, shard};

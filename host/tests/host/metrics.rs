@@ -7,7 +7,7 @@ use quorate_conformance::until;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::Hosted;
 use quorate_replicator::{
-    Consistency, Driver, Durability, Env, Frame, Histogram, MonotonicClock, NodeId, Backend,
+    Backend, Consistency, Driver, Durability, Env, Frame, Histogram, MonotonicClock, NodeId,
     SessionId,
 };
 use quorate_storage::{Keep, SimDisk};
@@ -34,13 +34,13 @@ async fn open_local(disk: &SimDisk) -> Arc<dyn Backend> {
 async fn each_batch_is_timed_once_in_every_stage() {
     let disk = SimDisk::new(1);
     let node = open_local(&disk).await;
-    node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
+    let _ = node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
     let frames = (1..=10).map(|serial| frame(SESSION, serial, 0, vec![1; 100])).collect();
     node.propose_many(frames, LONG).await.unwrap();
     node.read_barrier(&shard(), Consistency::Linearizable, LONG).await.unwrap();
     node.propose(frame(SESSION, 11, 0, vec![0; 2 << 20]), LONG).await.unwrap_err();
 
-    let metrics = node.metrics();
+    let metrics = node.admin().metrics();
     let (stages, group) = (&metrics.stages, &metrics.groups[0]);
     assert_eq!((group.batches, group.frames, group.leader_changes), (2, 11, 1));
     let timed = [&metrics.proposals, &stages.batch, &stages.commit, &stages.apply];
@@ -50,7 +50,7 @@ async fn each_batch_is_timed_once_in_every_stage() {
     assert!(metrics.log_flushes.count() >= 2);
     assert!(metrics.log_written_bytes > group.bytes && group.bytes > 1000, "{metrics:?}");
     assert_eq!(metrics.log_bytes, host_config().log.segment_bytes);
-    until("a checkpoint", LONG, || node.metrics().checkpoints.count(), |it| *it > 0).await;
+    until("a checkpoint", LONG, || node.admin().metrics().checkpoints.count(), |it| *it > 0).await;
     node.close().await.unwrap();
 }
 
@@ -58,12 +58,12 @@ async fn each_batch_is_timed_once_in_every_stage() {
 async fn only_a_start_after_a_crash_reports_a_recovery() {
     let disk = SimDisk::new(1);
     let node = open_local(&disk).await;
-    assert!(!node.metrics().recovered_from_crash);
+    assert!(!node.admin().metrics().recovered_from_crash);
     let crashed = disk.fork(Keep::All);
     node.close().await.unwrap();
     for (disk, expected) in [(disk, false), (crashed, true)] {
         let node = open_local(&disk).await;
-        assert_eq!(node.metrics().recovered_from_crash, expected);
+        assert_eq!(node.admin().metrics().recovered_from_crash, expected);
         node.close().await.unwrap();
     }
 }
@@ -73,14 +73,14 @@ async fn followers_time_their_forwards_and_notice_a_silent_peer() {
     let machine = Box::new(|| Box::<Counter>::default() as _);
     let cluster = RaftCluster::new(3, Durability::Memory, machine).open().await;
     // The leader may change at any time, so write until some node has forwarded.
-    while cluster.nodes().iter().all(|node| node.metrics().stages.forward.count() == 0) {
+    while cluster.nodes().iter().all(|node| node.admin().metrics().stages.forward.count() == 0) {
         for node in cluster.nodes() {
-            node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
+            let _ = node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
         }
     }
 
     let (node, peer) = (cluster.node(NodeId::new(1)), NodeId::new(2));
-    let view = || node.metrics().peers.get(&peer).copied().unwrap_or_default();
+    let view = || node.admin().metrics().peers.get(&peer).copied().unwrap_or_default();
     let before = until("a live peer", LONG, &view, |it| it.is_alive).await;
     cluster.stop(peer).await;
     until("an outage", LONG, &view, |it| !it.is_alive && it.outages > before.outages).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_certificate::{Decided, FaultModel, ValidatorHistory};
 use quorate_conformance::replicator::Cluster;
 use quorate_replicator::{
-    Consistency, Durability, Frame, GroupId, NodeId, ReadError, Backend, SessionId,
+    Backend, Consistency, Durability, Frame, GroupId, NodeId, ReadError, SessionId,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -24,7 +24,7 @@ async fn prove(
     last: u64,
 ) -> Result<(), ReadError> {
     for index in 1..=last {
-        let batch = node.decided(GROUP, index).await?;
+        let batch = node.admin().decided(GROUP, index).await?;
         let decided = Decided { header: &batch.head, body: &batch.body, certificate: &batch.proof };
         assert_eq!(validators.verify(decided).unwrap().height, index);
     }
@@ -60,12 +60,12 @@ async fn every_decided_batch_is_proved_as_long_as_the_log_has_it() {
         assert!(last > FRAMES, "a batch for each frame");
         prove(&*node, &validators, last).await.unwrap();
         for index in [0, last + 1] {
-            let message = reason(node.decided(GROUP, index).await.unwrap_err());
+            let message = reason(node.admin().decided(GROUP, index).await.unwrap_err());
             assert!(message.contains("is not decided"), "{message}");
         }
-        let message = reason(node.decided(GroupId::new(7), 1).await.unwrap_err());
+        let message = reason(node.admin().decided(GroupId::new(7), 1).await.unwrap_err());
         assert!(message.contains("there is no g7"), "{message}");
-        assert_eq!(node.member_batches(GROUP, 0).await, Ok(Vec::new()));
+        assert_eq!(node.admin().member_batches(GROUP, 0).await, Ok(Vec::new()));
         if durability == Durability::Disk {
             drop(node);
             assert!(cluster.restart(0).await);

@@ -9,8 +9,8 @@ use quorate_conformance::until;
 use quorate_engine::engine::Message;
 use quorate_engine::{CheckpointPolicy, Packet};
 use quorate_replicator::{
-    Batch, Bytes, Channel, CheckpointPairs, CheckpointReader, Consistency, Decision, Durability,
-    Frame, GroupId, Health, NodeId, Outcomes, ProposeError, ReadError, Backend, RestoreError,
+    Backend, Batch, Bytes, Channel, CheckpointPairs, CheckpointReader, Consistency, Decision,
+    Durability, Frame, GroupId, Health, NodeId, Outcomes, ProposeError, ReadError, RestoreError,
     SessionId, ShardKey, StateMachine, Transport,
 };
 use quorate_storage::{Fault, SimDisk};

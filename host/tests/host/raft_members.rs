@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quorate_conformance::until;
 use quorate_replicator::{
-    AdminError, Consistency, Decision, Durability, Event, Frame, GroupId, Health, MemberChange,
-    MemberRole, NodeId, Backend, SessionId,
+    AdminError, Backend, Consistency, Decision, Durability, Event, Frame, GroupId, Health,
+    MemberChange, MemberRole, NodeId, SessionId,
 };
 
 use crate::counter::{Counter, frame, shard};
@@ -97,22 +97,22 @@ async fn members_change_while_others_decide() {
     assert!(matches!(four.status().health, Health::Waiting { .. }), "{:?}", four.status());
     // Send the request to a follower.
     let follower = cluster.nodes().into_iter().find(|it| it.status().node != leader).unwrap();
-    follower.change_members(add(4), LONG).await.unwrap();
+    follower.admin().change_members(add(4), LONG).await.unwrap();
     until("four voters", LONG, || four.status(), |four| four.groups[0].members.len() == 4).await;
     until("it serves", LONG, || four.status(), |four| four.health == Health::Ready).await;
     let began = four.status().groups.remove(0);
     assert!(began.log_first > 1, "it began with a snapshot: {began:#?}");
     // The request is idempotent.
-    follower.change_members(add(4), LONG).await.unwrap();
+    follower.admin().change_members(add(4), LONG).await.unwrap();
 
     let to =
         cluster.nodes().iter().map(|node| node.status().node).find(|id| *id != leader).unwrap();
-    follower.transfer(GroupId::new(0), to, LONG).await.unwrap();
+    follower.admin().transfer(GroupId::new(0), to, LONG).await.unwrap();
     until("the new leader", LONG, || follower.status(), |it| it.groups[0].leader == Some(to)).await;
 
     // The leader removes itself.
     let removed = cluster.node(to);
-    removed.change_members(MemberChange::Remove { node: to }, LONG).await.unwrap();
+    removed.admin().change_members(MemberChange::Remove { node: to }, LONG).await.unwrap();
     let rest: Vec<_> =
         cluster.nodes().into_iter().filter(|node| node.status().node != to).collect();
     for left in &rest {
@@ -123,7 +123,7 @@ async fn members_change_while_others_decide() {
     let old = rest[0].status().node;
     let five = cluster.start(node(5)).await.unwrap();
     let change = MemberChange::Replace { old, new: node(5), address: String::new() };
-    rest[1].change_members(change, LONG).await.unwrap();
+    rest[1].admin().change_members(change, LONG).await.unwrap();
     until(
         "replaced",
         LONG,
@@ -163,13 +163,13 @@ async fn change_that_would_lose_the_quorum_is_refused() {
     let leader = cluster.leader().await;
     let asked = cluster.node(leader);
     // No node with this id is running.
-    let error = asked.change_members(add(4), LONG).await.unwrap_err();
+    let error = asked.admin().change_members(add(4), LONG).await.unwrap_err();
     let AdminError::Refused { reason } = &error else { panic!("{error:?}") };
     assert!(reason.contains("n4"), "{reason}");
     let change = MemberChange::Promote { node: node(9) };
-    let error = asked.change_members(change, LONG).await.unwrap_err();
+    let error = asked.admin().change_members(change, LONG).await.unwrap_err();
     assert!(matches!(error, AdminError::Refused { .. }), "{error:?}");
-    let error = asked.transfer(GroupId::new(0), node(9), LONG).await.unwrap_err();
+    let error = asked.admin().transfer(GroupId::new(0), node(9), LONG).await.unwrap_err();
     assert!(matches!(error, AdminError::Refused { .. }), "{error:?}");
     // With one of three nodes down, removing a running one would lose the quorum.
     let others: Vec<_> = (1..=3).map(node).filter(|it| *it != leader).collect();
@@ -188,11 +188,11 @@ async fn change_that_would_lose_the_quorum_is_refused() {
     )
     .await;
     let remove = MemberChange::Remove { node: others[1] };
-    let error = asked.change_members(remove, LONG).await.unwrap_err();
+    let error = asked.admin().change_members(remove, LONG).await.unwrap_err();
     let AdminError::Refused { reason } = &error else { panic!("{error:?}") };
     assert!(reason.contains("only 1 of the required 2 reachable"), "{reason}");
     // The stopped node can be removed.
-    asked.change_members(MemberChange::Remove { node: others[0] }, LONG).await.unwrap();
+    asked.admin().change_members(MemberChange::Remove { node: others[0] }, LONG).await.unwrap();
     cluster.close().await;
 }
 
@@ -221,11 +221,11 @@ async fn node_that_lost_its_disk_is_refused_until_added_again() {
     cluster.stop(lost).await;
     // Follow the advice in the status.
     let asked = cluster.node(leader);
-    asked.change_members(MemberChange::Remove { node: lost }, LONG).await.unwrap();
+    asked.admin().change_members(MemberChange::Remove { node: lost }, LONG).await.unwrap();
     std::fs::remove_dir_all(cluster.path(lost)).unwrap();
     let anew = cluster.start(lost).await.unwrap();
     let change = add(lost.number());
-    asked.change_members(change, LONG).await.unwrap();
+    asked.admin().change_members(change, LONG).await.unwrap();
     assert_eq!(count(&anew, 2).await, 2);
     cluster.close().await;
 }
@@ -244,7 +244,7 @@ async fn member_data_reaches_a_node_that_joins_by_snapshot() {
     let one = cluster.node(node(1));
     let set = async |number, data: Vec<u8>| {
         let change = MemberChange::SetData { node: node(number), data: data.into() };
-        one.change_members(change, LONG).await
+        one.admin().change_members(change, LONG).await
     };
     retry(async || set(2, b"zone b".to_vec()).await).await;
     for (number, bytes, problem) in [(9, 1, "not a member"), (2, 513, "the limit is 512")] {
@@ -254,12 +254,12 @@ async fn member_data_reaches_a_node_that_joins_by_snapshot() {
     let set_at = one.status().groups[0].committed;
     let is_trimmed = |node: &Arc<dyn Backend>| node.status().groups[0].log_first > set_at + 2;
     for serial in (1..=1000).take_while(|_| !cluster.nodes().iter().all(is_trimmed)) {
-        one.propose(frame(SESSION, serial, serial, vec![0; 20_000]), LONG).await.unwrap();
+        let _ = one.propose(frame(SESSION, serial, serial, vec![0; 20_000]), LONG).await.unwrap();
     }
     assert!(cluster.nodes().iter().all(is_trimmed), "{:?}", one.status());
 
     let four = cluster.start(node(4)).await.unwrap();
-    retry(async || one.change_members(add(4), LONG).await).await;
+    retry(async || one.admin().change_members(add(4), LONG).await).await;
     let data = || four.status().groups.remove(0).member_data;
     until("the data", LONG, data, |data| *data == [(node(2), "zone b".into())].into()).await;
     retry(async || set(2, Vec::new()).await).await;
@@ -272,15 +272,15 @@ async fn follower_that_campaigns_becomes_the_leader() {
     let cluster = cluster().await;
     let leader = cluster.leader().await;
     let follower = cluster.nodes().into_iter().find(|it| it.status().node != leader).unwrap();
-    let mut events = follower.events();
+    let mut events = follower.admin().events();
     // A follower whose log lags loses the election.
-    retry(async || follower.campaign(GroupId::new(0), LONG).await).await;
+    retry(async || follower.admin().campaign(GroupId::new(0), LONG).await).await;
     let elected = Some(follower.status().node);
     while !matches!(
         poll_fn(|context| events.as_mut().poll_next(context)).await.unwrap(),
         Event::Leader { leader, .. } if leader == elected
     ) {}
-    let error = follower.campaign(GroupId::new(1), LONG).await.unwrap_err();
+    let error = follower.admin().campaign(GroupId::new(1), LONG).await.unwrap_err();
     assert!(error.to_string().contains("there is no g1"), "{error}");
     cluster.close().await;
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_conformance::replicator::Cluster;
 use quorate_conformance::until;
 use quorate_replicator::{
-    Consistency, Decision, Durability, Frame, GroupId, MemberChange, MemberRole, NodeId,
-    Backend, SessionId, Status,
+    Backend, Consistency, Decision, Durability, Frame, GroupId, MemberChange, MemberRole, NodeId,
+    SessionId, Status,
 };
 
 use crate::cluster::Maker;
@@ -55,10 +55,10 @@ async fn a_node_joins_by_its_address() {
     let node = NodeId::new(4);
     let four = cluster.start(node).await.unwrap();
     let change = MemberChange::Add { node, address, role: MemberRole::Voter };
-    one.change_members(change, within).await.unwrap();
+    one.admin().change_members(change, within).await.unwrap();
     let decided = four.propose(frame(session, 1, 0, vec![1]), within).await;
     assert!(matches!(decided, Ok(Decision::Accept(_))), "{decided:?}");
-    one.change_members(MemberChange::Remove { node }, within).await.unwrap();
+    one.admin().change_members(MemberChange::Remove { node }, within).await.unwrap();
     until("three members", within, || one.status(), |it| it.groups[0].members.len() == 3).await;
     four.close().await.unwrap();
     Cluster::close(&cluster).await;
@@ -79,12 +79,12 @@ async fn removed_node_is_notified_and_answered() {
     let nodes = cluster.nodes();
     let opened = nodes[0].propose(Frame::open_session(session, shard()), within).await;
     assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
-    nodes[1].transfer(GroupId::new(0), NodeId::new(1), within).await.unwrap();
+    nodes[1].admin().transfer(GroupId::new(0), NodeId::new(1), within).await.unwrap();
     let remove = |number| MemberChange::Remove { node: NodeId::new(number) };
     // Send requests to the leaving node, and to a removed node that may not know it yet.
-    nodes[1].change_members(remove(2), within).await.unwrap();
-    nodes[1].change_members(remove(3), within).await.unwrap();
-    nodes[3].change_members(remove(4), within).await.unwrap();
+    nodes[1].admin().change_members(remove(2), within).await.unwrap();
+    nodes[1].admin().change_members(remove(3), within).await.unwrap();
+    nodes[3].admin().change_members(remove(4), within).await.unwrap();
     for gone in &nodes[1..] {
         until_removed(gone).await;
     }
@@ -102,8 +102,8 @@ async fn leader_can_shut_down_after_removing_itself() {
     let opened = nodes[0].propose(Frame::open_session(session, shard()), within).await;
     assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
     let node = NodeId::new(1);
-    nodes[1].transfer(GroupId::new(0), node, within).await.unwrap();
-    nodes[0].change_members(MemberChange::Remove { node }, within).await.unwrap();
+    nodes[1].admin().transfer(GroupId::new(0), node, within).await.unwrap();
+    nodes[0].admin().change_members(MemberChange::Remove { node }, within).await.unwrap();
     nodes[0].close().await.unwrap();
     let decided = nodes[1].propose(frame(session, 1, 0, vec![1]), within).await;
     assert!(matches!(decided, Ok(Decision::Accept(_))), "{decided:?}");
@@ -122,8 +122,8 @@ async fn node_follows_a_leader_that_joined_while_it_was_down() {
     let node = NodeId::new(4);
     let four = cluster.start(node).await.unwrap();
     let change = MemberChange::Add { node, address, role: MemberRole::Voter };
-    nodes[0].change_members(change, within).await.unwrap();
-    nodes[0].transfer(GroupId::new(0), node, within).await.unwrap();
+    nodes[0].admin().change_members(change, within).await.unwrap();
+    nodes[0].admin().transfer(GroupId::new(0), node, within).await.unwrap();
     assert!(cluster.restart(2).await);
     let back = &cluster.nodes()[2];
     back.read_barrier(&shard(), Consistency::Linearizable, within).await.unwrap();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_certificate::{FaultModel, Genesis};
 use quorate_replicator::limits::{RUN_FRAMES_MAX, SESSION_UNSETTLED_MAX};
 use quorate_replicator::{
-    Consistency, Decision, Durability, Frame, NodeId, ProposeError, Rejection, Backend, Session,
+    Backend, Consistency, Decision, Durability, Frame, NodeId, ProposeError, Rejection, Session,
     SessionId, Signer,
 };
 

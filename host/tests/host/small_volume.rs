@@ -10,8 +10,8 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Frame, Health, NodeId,
-    Outcomes, ProposeError, Remedy, Backend, RestoreError, SessionId, StateMachine,
+    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Frame, Health,
+    NodeId, Outcomes, ProposeError, Remedy, RestoreError, SessionId, StateMachine,
 };
 use quorate_storage::{Disk as _, LOG_DIR, OpenMode};
 
@@ -154,7 +154,8 @@ async fn writer_that_outruns_a_checkpoint_waits_for_it() {
         }
     };
     let opener = async {
-        until("a write that waits", LONG, || node.metrics().proposals_failed, |it| *it > 0).await;
+        until("a write that waits", LONG, || node.admin().metrics().proposals_failed, |it| *it > 0)
+            .await;
         let impatient = frame(SESSION, 2 * FRAMES, 0, Vec::new());
         let refused = node.propose(impatient, Duration::from_millis(100)).await;
         assert_eq!(refused, Err(ProposeError::StorageFull));
@@ -211,10 +212,10 @@ async fn full_disk_spares_the_log_that_must_rebuild_a_damaged_checkpoint() {
         let cluster = open_on(cluster, Arc::clone(&volume)).await;
         let node = cluster.node(N1);
         write(&*node, 1).await;
-        node.checkpoint(LONG).await.unwrap();
+        node.admin().checkpoint(LONG).await.unwrap();
         let (file, damaged) = ("checkpoint/g0.redb", node.status().groups[0].applied);
         volume.disk.zero(file, 4096..volume.open(file, OpenMode::Read).unwrap().len().unwrap());
-        until("the finding", LONG, || node.metrics().damage, |it| it.is_unmended).await;
+        until("the finding", LONG, || node.admin().metrics().damage, |it| it.is_unmended).await;
 
         await_spares(&volume).await;
         let other = volume.open("other", OpenMode::Create).unwrap();
@@ -229,7 +230,8 @@ async fn full_disk_spares_the_log_that_must_rebuild_a_damaged_checkpoint() {
         // If the shortage has hurried a checkpoint, that one has rewritten the pair.
         if state().1 > 1 {
             assert!(state().1 > damaged + 1, "the log begins at {}", state().1);
-            until("the mending", LONG, || node.metrics().damage, |it| !it.is_unmended).await;
+            until("the mending", LONG, || node.admin().metrics().damage, |it| !it.is_unmended)
+                .await;
         }
         cluster.stop(N1).await;
 
@@ -252,7 +254,7 @@ async fn node_without_descriptors_uses_its_spares_and_trims_nothing() {
     await_spares(&volume).await;
     // With a checkpoint, a trim needs no file, and so takes effect at once.
     write(&*node, 1).await;
-    node.checkpoint(LONG).await.unwrap();
+    node.admin().checkpoint(LONG).await.unwrap();
     volume.disk.set_out_of_files(true);
     let mut serial = 2;
     while try_write(&*node, serial).await {
@@ -300,7 +302,7 @@ async fn node_names_set_aside_files_that_take_its_room_and_goes_on_without_them(
     volume.open("damaged-1/old", OpenMode::Create).unwrap().set_len(5 * SEGMENT_BYTES).unwrap();
     cluster.set_disk(N1, Arc::<Volume>::clone(&volume));
     let node = cluster.start(N1).await.unwrap();
-    let state = || (node.health(), node.metrics().damage.remedy);
+    let state = || (node.health(), node.admin().metrics().damage.remedy);
     until("the advice", LONG, state, |it| it.1 == Some(Remedy::RemoveSetAside)).await;
     volume.remove("damaged-1/old").unwrap();
     until("room", LONG, state, |it| *it == (Health::Ready, None)).await;

@@ -122,6 +122,6 @@ async fn return_after_a_trim(restarts: bool) {
     cluster.start(away).await.unwrap();
     until("what it missed", LONG, || group(4).applied, |applied| *applied >= reached).await;
     assert!(group(4).log_first > missed, "its log starts after the snapshot");
-    assert!(cluster.node(away).metrics().snapshots_installed > 0);
+    assert!(cluster.node(away).admin().metrics().snapshots_installed > 0);
     cluster.close().await;
 }

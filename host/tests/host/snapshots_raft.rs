@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_conformance::until;
 use quorate_host::Retain;
 use quorate_replicator::{
-    Durability, GroupStatus, MemberChange, MemberRole, NodeId, Backend, Session, ShardKey,
+    Backend, Durability, GroupStatus, MemberChange, MemberRole, NodeId, Session, ShardKey,
 };
 use quorate_shard::kv::{PutOptions, ReadOptions};
 use quorate_shard::{Kv, Shards};
@@ -165,7 +165,7 @@ async fn node_joins_by_snapshot_under_load_despite_being_killed() {
     let asked = Arc::clone(&leader);
     let added = tokio::spawn(async move {
         // Retry, since leadership may change. The request is idempotent.
-        while let Err(error) = asked.change_members(add.clone(), LONG).await {
+        while let Err(error) = asked.admin().change_members(add.clone(), LONG).await {
             println!("asked again: {error}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

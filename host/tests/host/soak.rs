@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted, Retain};
 use quorate_replicator::{
-    Accepted, Consistency, Cursor, Decision, Driver, Env, Frame, FrameId, Handler, HandlerError,
-    MonotonicClock, NodeId, Position, ProposeError, Backend, Scope, SessionId, Subscription,
+    Accepted, Backend, Bytes, Consistency, Cursor, Decision, Driver, Env, Frame, FrameId, Handler,
+    HandlerError, MonotonicClock, NodeId, Position, ProposeError, Scope, SessionId, Subscription,
 };
 use quorate_storage::{Keep, SimDisk};
 use tokio::sync::watch;
@@ -174,7 +174,7 @@ async fn finish(
     serving: &watch::Sender<Serving>,
     disk: Option<&SimDisk>,
 ) {
-    let mut events = node.events();
+    let mut events = node.admin().events();
     match (end, disk) {
         (End::Close, _) => {
             node.close().await.unwrap();
@@ -277,8 +277,12 @@ impl Journal {
 
 #[async_trait]
 impl Handler for Journal {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
         if self.dawdles {
             for _ in 0..batch.len() % 64 {
                 tokio::task::yield_now().await;

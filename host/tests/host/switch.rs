@@ -14,7 +14,7 @@ use fixture::{Home, Kind, LONG, Model, backup_in, node, shard};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestCaseError, TestRunner};
 use quorate_host::SwitchOptions;
-use quorate_replicator::{Consistency, Durability, GroupId, MemberChange, MemberRole, Backend};
+use quorate_replicator::{Backend, Consistency, Durability, GroupId, MemberChange, MemberRole};
 use quorate_shard::Shards;
 
 use crate::raft_cluster::RaftCluster;
@@ -138,7 +138,7 @@ async fn run_plan(plan: Plan) {
         cluster.start(node(number)).await.unwrap();
         let (node, role) = (node(number), MemberRole::Voter);
         let change = MemberChange::Add { node, address: String::new(), role };
-        one.change_members(change, LONG).await.unwrap();
+        one.admin().change_members(change, LONG).await.unwrap();
     }
     let other = cluster.node(node(3));
     model.repeat(&other).await;
@@ -153,9 +153,12 @@ async fn run_plan(plan: Plan) {
     assert!(histories.windows(2).all(|two| two[0] == two[1]), "{histories:?}");
 
     // Shrink back to one member.
-    one.transfer(GroupId::new(0), node(1), LONG).await.unwrap();
+    one.admin().transfer(GroupId::new(0), node(1), LONG).await.unwrap();
     for number in [2, 3] {
-        one.change_members(MemberChange::Remove { node: node(number) }, LONG).await.unwrap();
+        one.admin()
+            .change_members(MemberChange::Remove { node: node(number) }, LONG)
+            .await
+            .unwrap();
         cluster.stop(node(number)).await;
     }
     model.put(&one, plan.puts[3]).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Driver, Env, Health, MonotonicClock, NodeId, ProposeError, Backend, Session, SessionError,
+    Backend, Driver, Env, Health, MonotonicClock, NodeId, ProposeError, Session, SessionError,
     ShardKey,
 };
 use quorate_shard::kv::{PutOptions, ReadOptions};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use quorate_engine::{Chunk, SubscriptionEndReason, SubscriptionId};
 use quorate_replicator::{
-    Accepted, Cursor, Frame, FrameId, GroupId, Handler, HandlerError, Position, Scope, SessionId,
-    ShardKey, SubscriptionControl as _, SubscriptionEnd,
+    Accepted, Bytes, Cursor, Frame, FrameId, GroupId, Handler, HandlerError, Position, Scope,
+    SessionId, ShardKey, SubscriptionControl as _, SubscriptionEnd,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -25,8 +25,12 @@ struct Seen(Mutex<Vec<u64>>);
 
 #[async_trait]
 impl Handler for Seen {
-    async fn handle_with_cursor(&self, frames: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
- if frames.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        frames: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
         // Let other threads run while the handler works.
         shuttle::future::yield_now().await;
         self.0.lock().unwrap().extend(frames.iter().map(|frame| frame.position.index));

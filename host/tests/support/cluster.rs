@@ -13,8 +13,8 @@ use std::time::Duration;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    ClusterId, Driver, Durability, Env, MonotonicClock, NodeId, OpenError, Backend,
-    StateMachine, Transport,
+    Backend, ClusterId, Driver, Durability, Env, MonotonicClock, NodeId, OpenError, StateMachine,
+    Transport,
 };
 use quorate_storage::Disk;
 use quorate_transport_memory::MemoryHub;

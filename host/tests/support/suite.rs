@@ -12,7 +12,7 @@ use quorate_conformance::replicator::{
 };
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
-use quorate_replicator::{Driver, Durability, NodeId, Backend};
+use quorate_replicator::{Backend, Driver, Durability, NodeId};
 
 use crate::cluster::{Maker, Nodes};
 

@@ -21,7 +21,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Use the data",
         &["kv", "txn", "watch", "import", "export", "events", "lock", "lease", "elect"],
     ),
-    ("Operate a cluster", &["status", "member", "access", "namespace", "type", "bench"]),
+    ("Operate a cluster", &["status", "member", "access", "namespace", "type", "release", "bench"]),
     ("Protect stored data", &["backup", "restore", "recover", "verify", "rehearse", "driver"]),
     ("After a mistake of the application", &["compare", "repair", "skip"]),
     ("Driver quorum", &["validator", "audit"]),

@@ -43,7 +43,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Bytes, Durability, Frame, Backend, Reply, ShardKey};
+use quorate::plugin::Backend;
+use quorate::{Bytes, Durability, Frame, Reply, ShardKey};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -661,8 +662,7 @@ mod tests {
         node.stop_after(Some(2000));
         import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
         node.stop_after(None);
-        let summary =
-            import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
+        let summary = import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
         assert!(summary.already > 0 && summary.rejected == 0, "its refusal is settled");
         assert!(summary.refused_before && !summary.is_clean());
     }
@@ -682,8 +682,7 @@ mod tests {
         assert!(failure.message.contains("--anew"), "{}", failure.message);
         assert_eq!(node.applied().len(), 500);
         arguments.anew = true;
-        let summary =
-            import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
+        let summary = import(&backend, Some(directory.path()), &arguments, WITHIN).await.unwrap();
         assert_eq!(summary.already, 0);
     }
 }

@@ -1,6 +1,7 @@
 //! `quorate compare`: compares the values or the databases of all members.
 
-use quorate::{AdminError, Backend};
+use quorate::AdminError;
+use quorate::plugin::Backend;
 use serde_json::json;
 
 use crate::cli::Output;
@@ -16,14 +17,10 @@ pub(crate) async fn run(spec: TargetSpec, within: Within, output: Output) -> Res
     target.close(result).await
 }
 
-async fn compare(
-    backend: &dyn Backend,
-    within: Within,
-    output: Output,
-) -> Result<Exit, Failure> {
+async fn compare(backend: &dyn Backend, within: Within, output: Output) -> Result<Exit, Failure> {
     let mut exit = Exit::Done;
     for group in backend.status().active_groups().map(|status| status.group) {
-        let (result, detail) = match backend.compare_state(group, within.time()).await {
+        let (result, detail) = match backend.admin().compare_state(group, within.time()).await {
             Ok(()) => ("equal", "equal on all members".into()),
             Err(AdminError::Refused { reason }) if denial(&reason).is_none() => {
                 ("different", reason)

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate::builtin::{self, Notes, Obstacle, SwitchOptions};
+use quorate::limits::DEFAULT_TIMEOUT;
 use quorate::{Config, Position};
 use serde_json::json;
 
@@ -15,9 +16,6 @@ use crate::nodes::stored;
 use crate::nodes::within::Within;
 use crate::stored_data::{driver_command, recover};
 use crate::terminal::output::print_done;
-
-/// The members need a few messages to agree.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Members that have an approval pass it on within this time.
 const AGREEMENT_TIME: Duration = Duration::from_secs(2);

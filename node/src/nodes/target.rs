@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate::plugin::Backend;
 use quorate::tls::CertificateInfo;
-use quorate::{Client, ClientConfig, ClientError, Config, Kv, Backend};
+use quorate::{Client, ClientConfig, ClientError, Config, Kv, Replicator};
 use quorate_setup::Address;
 use quorate_setup::files::CLIENT_FILE;
 
@@ -169,6 +170,13 @@ pub(crate) enum Target {
 }
 
 impl Target {
+    pub(crate) fn replicator(&self) -> Arc<dyn Replicator> {
+        match self {
+            Self::Node(node) => Arc::clone(node.any().replicator()),
+            Self::Client(client) => client.replicator(),
+        }
+    }
+
     pub(crate) fn backend(&self) -> Arc<dyn Backend> {
         match self {
             Self::Node(node) => Arc::clone(node.any().backend()),

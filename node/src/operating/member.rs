@@ -124,7 +124,7 @@ async fn approve(
         asked.spawn(async move {
             let answer = match connect(alone).await {
                 Ok(client) => {
-                    let answer = client.backend().change_members(change, within).await;
+                    let answer = client.backend().admin().change_members(change, within).await;
                     client.close().await;
                     answer.map_err(|error| (error.kind(), error.to_string()))
                 }
@@ -188,11 +188,12 @@ async fn act(
         MemberCommand::List => return list(client, within.or(STATUS_TIMEOUT), output).await,
         MemberCommand::Transfer { to, group } => {
             let transfer =
-                async |group| client.backend().transfer(group, *to, within.time()).await;
+                async |group| client.backend().admin().transfer(group, *to, within.time()).await;
             return make_leader(client, *to, *group, transfer, output).await;
         }
         MemberCommand::Campaign { node, group } => {
-            let campaign = async |group| client.backend().campaign(group, within.time()).await;
+            let campaign =
+                async |group| client.backend().admin().campaign(group, within.time()).await;
             return make_leader(client, *node, *group, campaign, output).await;
         }
         MemberCommand::SetData { node, text } => (
@@ -228,7 +229,7 @@ async fn act(
     let description = change.to_string();
     let backend = client.backend();
     tokio::select! {
-        changed = backend.change_members(change, within.time()) => {
+        changed = backend.admin().change_members(change, within.time()) => {
             changed.map_err(Failure::service)?;
         }
         never = report_catching_up(client), if progress::is_shown() => match never {},

@@ -31,7 +31,7 @@ pub(crate) async fn warning(
 async fn validators(client: &Client, genesis: &Genesis) -> Option<ValidatorSet> {
     let group = GroupId::new(0);
     let mut history = ValidatorHistory::new(genesis, group.number());
-    for change in client.backend().member_batches(group, 0).await.ok()? {
+    for change in client.backend().admin().member_batches(group, 0).await.ok()? {
         let (header, body, certificate) = (&change.head, &change.body, &change.proof);
         history.push(Decided { header, body, certificate }).ok()?;
     }

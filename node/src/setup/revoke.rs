@@ -349,7 +349,7 @@ async fn remove(
 ) -> Result<(), Failure> {
     let backend = client.backend();
     if member_ids(client).contains(&node) {
-        let removed = backend.change_members(MemberChange::Remove { node }, within).await;
+        let removed = backend.admin().change_members(MemberChange::Remove { node }, within).await;
         return removed.map_err(Failure::service);
     }
     match is_known {

@@ -70,7 +70,7 @@ async fn create(
         remote @ TargetSpec::Remote(_) => remote,
     };
     let target = within.apply_to(spec).open_any_existing().await?;
-    let node = target.backend();
+    let node = target.replicator();
     let created = until_signal(repository, repository.backup(&*node, &options)).await;
     target.close(created.map(|created| report(&created, global.output))).await
 }

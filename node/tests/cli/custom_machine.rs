@@ -95,8 +95,12 @@ struct Forward(mpsc::UnboundedSender<Bytes>);
 
 #[async_trait]
 impl Handler for Forward {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate::Bytes]>, _: &quorate::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
         let mut payloads = batch.iter().map(|accepted| accepted.frame.payload.clone());
         payloads.try_for_each(|payload| self.0.send(payload)).map_err(HandlerError::new)
     }
@@ -135,7 +139,7 @@ async fn client_proposes_any_payload_under_every_driver() {
             // The others go on, although this node has checkpoints at indexes of its own.
             nodes[0].checkpoint(PATIENCE).await.unwrap();
         }
-        assert!(replicator.checkpoint(PATIENCE).await.is_err());
+        assert!(replicator.admin().checkpoint(PATIENCE).await.is_err());
         client.close().await;
         for node in nodes {
             node.close().await.unwrap();
@@ -265,7 +269,7 @@ async fn changed_program_restores_only_a_backup_from_after_the_checkpoint() {
     // No later batch records the hash of the only frame, unlike that of the first of two.
     for round in ["accepted-1", "accepted-2"] {
         count(&session, "").await;
-        repository.backup(&**node.backend(), &options).await.unwrap();
+        repository.backup(node.replicator().as_ref(), &options).await.unwrap();
         let message = restore("changed", 10).await.unwrap_err().to_string();
         assert!(message.contains("changed program version"), "{message}");
         assert!(!message.contains("damaged"), "{message}");

@@ -11,9 +11,10 @@ use std::task::{self, Waker};
 use std::time::Duration;
 
 use quorate::database::{Context, Database, Handle, Machine, Pair, Result, Snapshot};
+use quorate::plugin::BackendExt as _;
 use quorate::{
     BackupRequest, Bytes, Client, ClientConfig, Config, Consistency, ErrorKind, Health, Node,
-    NodeError, BackendExt as _, ShardKey,
+    NodeError, ShardKey,
 };
 use quorate_backup::{BackupOptions, Repository, RestoreOptions};
 use quorate_conformance::database::{Redb, RedbCommand, RedbQuery};
@@ -171,7 +172,7 @@ async fn fill_until_trimmed(node: &Node<()>) -> u64 {
         if node.status().groups[0].log_first > 2 {
             return reply;
         }
-        node.backend().checkpoint(PATIENCE).await.unwrap();
+        node.backend().admin().checkpoint(PATIENCE).await.unwrap();
     }
 }
 
@@ -292,7 +293,7 @@ async fn failed_query_or_snapshot_fails_only_its_caller() {
     let query = store(&node).query(RedbQuery::default()).await.unwrap_err();
     failing.set("snapshot");
     let repository = Repository::open(&place.path("store").display().to_string()).unwrap();
-    let backup = repository.backup(&**node.backend(), &BackupOptions::default()).await;
+    let backup = repository.backup(node.replicator().as_ref(), &BackupOptions::default()).await;
     for message in [query.to_string(), backup.unwrap_err().to_string()] {
         assert!(message.contains("the disk is on fire"), "{message}");
     }
@@ -417,7 +418,7 @@ async fn backup_exports_again_if_a_checkpoint_overtakes_it() {
     let node = open(config_in(&place.data())).await;
     store(&node).propose(append()).await.unwrap();
     let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-    let mut backup = node.backend().backup(request, PATIENCE);
+    let mut backup = node.backend().admin().backup(request, PATIENCE);
     // The backup requests its export, and is not polled again once that is stored.
     let is_exported = || {
         node.status().groups[0].checkpoint > 0
@@ -426,7 +427,7 @@ async fn backup_exports_again_if_a_checkpoint_overtakes_it() {
     until("the export is stored", PATIENCE, is_exported, |it| *it).await;
     for _ in 0..3 {
         store(&node).propose(append()).await.unwrap();
-        node.backend().checkpoint(PATIENCE).await.unwrap();
+        node.backend().admin().checkpoint(PATIENCE).await.unwrap();
     }
     drop(backup.await.unwrap());
     node.close().await.unwrap();
@@ -442,7 +443,7 @@ async fn backup_of_a_running_node_restores_the_database() {
     let node = open(config_in(&place.data())).await;
     for round in ["first", "second"] {
         fill_until_trimmed(&node).await;
-        repository.backup(&**node.backend(), &backup).await.unwrap();
+        repository.backup(node.replicator().as_ref(), &backup).await.unwrap();
         let config = config_in(&place.path(round));
         repository.restore(&config, &restore).await.unwrap();
         let restored = open(config).await;

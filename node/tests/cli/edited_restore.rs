@@ -45,7 +45,7 @@ async fn restore_loses_a_moved_field_only_with_a_consent() {
     account.propose(r#"{"credit":500}"#.into()).await.unwrap();
     node.checkpoint(PATIENCE).await.unwrap();
     options.within = PATIENCE;
-    repository.backup(&**node.backend(), &options).await.unwrap();
+    repository.backup(node.replicator().as_ref(), &options).await.unwrap();
     node.close().await.unwrap();
 
     let (config, mut options) = (Config::in_dir(place.path("restored")), RestoreOptions::default());

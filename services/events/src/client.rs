@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_replicator::limits::DEFAULT_TIMEOUT;
 use quorate_replicator::{Attempt, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
 use quorate_shard::{Kv, envelope};
@@ -42,11 +43,11 @@ impl EventStore {
     /// Creates a client for the cluster of `kv`. All nodes must have the [`Events`](crate::Events)
     /// extension.
     pub fn new(kv: Kv) -> Self {
-        Self { kv, within: Duration::from_secs(2) }
+        Self { kv, within: DEFAULT_TIMEOUT }
     }
 
     /// Sets the timeout for each write, and for each read of a method without options. Defaults to
-    /// two seconds.
+    /// ten seconds.
     #[must_use]
     pub fn within(mut self, within: Duration) -> Self {
         self.within = within;

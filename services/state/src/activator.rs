@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Backoff, Consistency, Error, ErrorKind, GroupStatus, NodeId, BackendExt as _, ShardKey,
+    BackendExt as _, Backoff, Consistency, Error, ErrorKind, GroupStatus, NodeId, ShardKey,
     join_unordered,
 };
 use quorate_shard::Kv;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use quorate_replicator::{
-    Accepted, Bytes, Cursor, Error, ErrorKind, Handler, HandlerError, Position, Backend, Scope,
+    Accepted, Backend, Bytes, Cursor, Error, ErrorKind, Handler, HandlerError, Position, Scope,
     ShardKey, SubscribeError, Subscription, SubscriptionEnd,
 };
 use quorate_shard::Kv;
@@ -205,8 +205,15 @@ struct Forwarder {
 
 #[async_trait]
 impl Handler for Forwarder {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
+        if batch.is_empty() {
+            return Ok(());
+        }
         self.has_started.clone().wait_for(|it| *it).await.map_err(HandlerError::new)?;
         let selected = batch.iter().filter_map(|Accepted { position, frame }| {
             let command = frame.payload.slice_ref((self.select)(&frame.payload)?);

@@ -6,9 +6,6 @@ use quorate_replicator::{Backoff, Error, ErrorKind, ReadError};
 use quorate_shard::kv::{KvReadError, ReadOptions};
 use tokio::time::{Instant, sleep};
 
-/// Long enough for the election of a leader.
-pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// The pauses begin short, because the first commands of a new cluster wait for the activation of
 /// their type.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{Error, ErrorKind, BackendExt as _, ShardKey};
+use quorate_replicator::{BackendExt as _, Error, ErrorKind, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::{TypeStatus, wire};
@@ -21,7 +21,7 @@ impl Types {
         Self { kv, within: ReadOptions::default().within }
     }
 
-    /// Sets the timeout of each request. The default is two seconds.
+    /// Sets the timeout of each request. The default is ten seconds.
     #[must_use]
     pub fn within(self, within: Duration) -> Self {
         Self { within, ..self }

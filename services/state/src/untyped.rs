@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
 use crate::adapter::adapt_unresolved;
-use crate::retries::{DEFAULT_TIMEOUT, Retries, in_time, retry_read};
+use crate::retries::{Retries, in_time, retry_read};
 
 /// How long a node holds one request for a change.
 const WAIT: Duration = Duration::from_secs(30);
@@ -68,7 +68,7 @@ pub struct Untyped {
 #[allow(missing_docs, reason = "the methods are documented on `State`")]
 impl Untyped {
     pub fn new(kv: Kv, namespace: &ShardKey, name: &str) -> Self {
-        let options = ReadOptions::default().within(DEFAULT_TIMEOUT);
+        let options = ReadOptions::default();
         Self { kv, namespace: namespace.clone(), name: name.into(), options, key: None }
     }
 

@@ -7,7 +7,7 @@ pub(crate) mod subscriber;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{GroupId, BackendExt as _, ShardKey};
+use quorate_replicator::{BackendExt as _, GroupId, ShardKey};
 
 use super::access::error::AccessError;
 use crate::Kv;

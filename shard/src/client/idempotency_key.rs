@@ -72,7 +72,7 @@ impl IdempotencyKey {
         let Self { scope, request, ttl_ms, next_step, is_repeat, is_single } = self;
         let step = if *is_single { 0 } else { next_step.load(Ordering::Relaxed) };
         let keyed = Keyed { scope, request, step, ttl_ms: *ttl_ms, operation };
-        let mut commit = session.propose(shard, keyed.encode(), within).await?;
+        let mut commit = session.commit(session.begin(shard, keyed.encode(), None), within).await?;
         let answer = commit.reply.bytes().cloned().unwrap_or_default();
         let stored = replies::repeated(&answer).map(envelope::decode_body::<Stored<'_>>);
         let stored = stored.and_then(Result::ok);

@@ -82,7 +82,7 @@ impl Kv {
         within: Duration,
     ) -> Result<Commit, SessionError> {
         match &self.key {
-            None => self.session.propose(shard, operation, within).await,
+            None => self.session.commit(self.session.begin(shard, operation, None), within).await,
             // Boxed, so that the future of an ordinary write stays small.
             Some(key) => Box::pin(key.propose(&self.session, shard, &operation, within)).await,
         }
@@ -133,7 +133,7 @@ impl Kv {
         attempt: Attempt,
         within: Duration,
     ) -> Result<Answered<T>, KvError> {
-        read_call(&self.session.resume(attempt, within).await?)
+        read_call(&self.session.commit(attempt, within).await?)
     }
 
     /// Sends a read-only query about a namespace to another extension.

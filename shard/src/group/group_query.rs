@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_replicator::{LogTime, Backend};
+use quorate_replicator::{Backend, LogTime};
 
 use crate::envelope;
 

@@ -27,7 +27,7 @@ mod long_poll;
 mod op;
 pub(crate) mod page;
 pub(crate) mod plain_put;
-mod reply;
+pub(crate) mod reply;
 pub(crate) mod row;
 
 pub use crate::client::kv::Kv;

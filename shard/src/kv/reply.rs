@@ -139,6 +139,20 @@ pub(crate) fn write_prefix_deleted(answer: &mut Vec<u8>, revision: u64, removed:
     envelope::write_body(answer, &(revision, removed, more));
 }
 
+/// Returns whether the body of a reply reports a failed condition, after which no step has run.
+#[inline]
+pub(crate) fn is_failed_compare(body: &[u8]) -> bool {
+    /// MessagePack for `false` and an empty list. Most transactions thus need no decoding.
+    const FAILED_WITHOUT_STEPS: [u8; 2] = [0xc2, 0x90];
+    match body {
+        [tag::COMPARE_FAILED, ..] => true,
+        [tag::TRANSACTION, body @ ..] if body.ends_with(&FAILED_WITHOUT_STEPS) => {
+            decode::<(u64, bool, Bounded<EncodedResult<'_>, 0>)>(body).is_ok()
+        }
+        _ => false,
+    }
+}
+
 impl Reply {
     /// Decodes the reply to a KV operation.
     ///

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use quorate_conformance::fake::FakeReplicator;
-use quorate_replicator::{
-    Bytes, Frame, FrameId, Backend, Session, SessionId, StateMachine as _,
-};
+use quorate_replicator::{Backend, Bytes, Frame, FrameId, Session, SessionId, StateMachine as _};
 use quorate_shard::access::{
     Access, AccessError, Attributed, Caller, DenialKind, EVERYONE, Limit, Pattern, Policy,
     PolicyError, PrincipalKey, ROOT, Right,

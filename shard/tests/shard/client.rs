@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_conformance::fake::FakeReplicator;
-use quorate_replicator::{Consistency, ReadError, Backend, Session, SessionError};
+use quorate_replicator::{Backend, Consistency, ReadError, Session, SessionError};
 use quorate_shard::kv::{
     Changes, Condition, DeleteOptions, KvError, KvReadError, Op, OrgReadOptions, PutOptions,
     ReadOptions, Reply, Scan, Transaction, TransactionOp,

@@ -47,7 +47,11 @@ pub(super) async fn lose(cluster: &mut Cluster<'_>) -> Checked<bool> {
 async fn checkpoint_all(cluster: &mut Cluster<'_>) -> Checked {
     cluster.check_ledgers().await?;
     for node in cluster.running.values() {
-        node.backend.checkpoint(PATIENCE).await.or_else(|error| violation(error.to_string()))?;
+        node.backend
+            .admin()
+            .checkpoint(PATIENCE)
+            .await
+            .or_else(|error| violation(error.to_string()))?;
     }
     Ok(())
 }
@@ -59,19 +63,20 @@ async fn await_advice(
     remedy: Option<Remedy>,
 ) -> Checked {
     let advise = |it: &Cluster<'_>| {
-        let mut all = victims.iter().map(|id| it.running[id].backend.metrics().damage);
+        let mut all = victims.iter().map(|id| it.running[id].backend.admin().metrics().damage);
         all.all(|it| (it.remedy, it.needs_restart) == (remedy, remedy.is_none()))
     };
     cluster.until(&format!("the nodes never advise {remedy:?}"), advise).await.or_else(
         |failure| {
-            let all =
-                Vec::from_iter(cluster.running.values().map(|it| it.backend.metrics().damage));
+            let all = Vec::from_iter(
+                cluster.running.values().map(|it| it.backend.admin().metrics().damage),
+            );
             violation(format!("{}; {all:?}", failure.what))
         },
     )?;
     for _ in 0..if remedy.is_some() { 15 } else { 0 } {
         cluster.run_for(500).await?;
-        if cluster.running.values().any(|it| it.backend.metrics().damage.needs_restart) {
+        if cluster.running.values().any(|it| it.backend.admin().metrics().damage.needs_restart) {
             return violation("a node would give up a state that its cluster needs");
         }
     }

@@ -8,7 +8,7 @@ use crate::whole_nodes::ledger::Program;
 pub(super) async fn interrupt_reads(cluster: &mut Cluster<'_>) -> Checked {
     cluster.record("passing read errors");
     let id = cluster.any_running();
-    let scrubs = |it: &Cluster<'_>| it.running[&id].backend.metrics().damage.scrubs;
+    let scrubs = |it: &Cluster<'_>| it.running[&id].backend.admin().metrics().damage.scrubs;
     let (first, before) = (cluster.rng.u64(..60), scrubs(cluster));
     cluster.disks[&id].interrupt_reads(first..first + (1 << cluster.rng.u32(..7)));
     cluster.until("the scrub never ends", |it| scrubs(it) > before).await?;

@@ -9,8 +9,8 @@ use quorate_driver_quorum::QuorumConfig;
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, ClusterId, Decision, Driver as _, Durability, Env,
-    Frame, FrameId, GroupId, NodeId, Outcomes, Backend, RestoreError, SessionId, ShardKey,
+    Backend, Batch, CheckpointPairs, CheckpointReader, ClusterId, Decision, Driver as _,
+    Durability, Env, Frame, FrameId, GroupId, NodeId, Outcomes, RestoreError, SessionId, ShardKey,
     StateMachine,
 };
 use quorate_transport_memory::MemoryHub;

@@ -115,7 +115,7 @@ impl Cluster {
             }
             (14..30, Some(node)) => {
                 let backend = Arc::clone(&node.backend);
-                tokio::spawn(async move { backend.transfer(group, other, 200 * MS).await });
+                tokio::spawn(async move { backend.admin().transfer(group, other, 200 * MS).await });
             }
             (30..80, Some(node)) => node.machines.shards.cool(0).expect("the file is in memory"),
             (200..206, _) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_replicator::{
-    Consistency, Decision, Frame, Moved, Position, ProposeError, ReadError, Backend, SessionId,
+    Backend, Consistency, Decision, Frame, Moved, Position, ProposeError, ReadError, SessionId,
     ShardKey,
 };
 use tokio::time::sleep;

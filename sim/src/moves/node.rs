@@ -9,7 +9,7 @@ use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted, LogConfig, Retain};
 use quorate_replicator::{
-    ClusterId, Driver, Durability, Env, Event, EventStream, GroupId, NodeId, Backend, Transport,
+    Backend, ClusterId, Driver, Durability, Env, Event, EventStream, GroupId, NodeId, Transport,
 };
 use quorate_storage::{Disk, Keep, SimDisk};
 use quorate_transport_memory::{MemoryHub, MemoryTransport};
@@ -98,12 +98,10 @@ impl Node {
             Some(it) => Hosted::new(it, host).open(QuorumConfig::default(), env, machine).await,
             None => Hosted::new(RaftDriver, host).open(settings.raft.clone(), env, machine).await,
         };
-        let backend =
-            opened.or_else(|error| violation(format!("{id} cannot start: {error}")))?;
-        let endpoint =
-            Endpoint { backend: Arc::clone(&backend), shards: machines.shards.clone() };
+        let backend = opened.or_else(|error| violation(format!("{id} cannot start: {error}")))?;
+        let endpoint = Endpoint { backend: Arc::clone(&backend), shards: machines.shards.clone() };
         lock(world).running.insert(id, endpoint);
-        let events = backend.events();
+        let events = backend.admin().events();
         Ok(Self { id, world: Arc::clone(world), backend, machines, disk, transport, events })
     }
 

@@ -126,7 +126,7 @@ async fn write(
 ) -> Checked {
     let mut attempt = kv.session().begin(&shard, payload.clone(), None);
     loop {
-        match kv.session().resume(attempt, WITHIN).await {
+        match kv.session().commit(attempt, WITHIN).await {
             Ok(_) if lock(world).history.oracles[namespace].applied.contains(&payload) => {
                 return Ok(());
             }

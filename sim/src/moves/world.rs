@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_replicator::{GroupId, NodeId, Backend, SessionId};
+use quorate_replicator::{Backend, GroupId, NodeId, SessionId};
 use quorate_shard::Shards;
 use tokio::time::{Instant, sleep};
 

@@ -116,7 +116,7 @@ impl<'a, 'b> Writer<'a, 'b> {
 
     fn disks(&self) -> String {
         let nodes = self.cluster.running.iter().map(|(id, node)| {
-            let (health, metrics) = (node.backend.health(), node.backend.metrics());
+            let (health, metrics) = (node.backend.health(), node.backend.admin().metrics());
             let space = metrics.space;
             let (log, free) = (metrics.log_bytes, metrics.disk_free_bytes.unwrap_or_default());
             format!("; {id} has {log} bytes of log and {free} free, {space:?}, and is {health}")
@@ -130,7 +130,7 @@ impl<'a, 'b> Writer<'a, 'b> {
             self.put(key as u32).await?;
         }
         for node in self.cluster.running.values() {
-            let stored = node.backend.checkpoint(PATIENCE).await;
+            let stored = node.backend.admin().checkpoint(PATIENCE).await;
             stored.or_else(|error| violation(format!("no checkpoint: {error}")))?;
         }
         Ok(())

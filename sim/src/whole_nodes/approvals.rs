@@ -33,9 +33,10 @@ pub(crate) async fn add_validator(cluster: &mut Cluster<'_>, new: NodeId) -> Che
         }
         if calls.is_empty() {
             for id in &approvers {
-                let (node, change) =
-                    (Arc::clone(&cluster.running[id].backend), approval.clone());
-                calls.spawn(async move { node.change_members(change, APPROVAL_TIMEOUT).await });
+                let (node, change) = (Arc::clone(&cluster.running[id].backend), approval.clone());
+                calls.spawn(
+                    async move { node.admin().change_members(change, APPROVAL_TIMEOUT).await },
+                );
             }
         }
         cluster.run_for(100).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::own_disk::{Answer, Readers};
-use quorate_replicator::{Consistency, Error, GroupId, ReadError, Backend, ShardKey};
+use quorate_replicator::{Backend, Consistency, Error, GroupId, ReadError, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_state::State;
@@ -67,8 +67,7 @@ impl Client {
         let options = ReadOptions::default().consistency(Consistency::Local);
         let reading = reads.expect("the node is local").refreshed(&self.namespace, options).await;
         sleep(SLOW_READ).await;
-        let group =
-            &backend.status().groups[backend.group(&self.namespace).number() as usize];
+        let group = &backend.status().groups[backend.group(&self.namespace).number() as usize];
         reading.is_ok() && group.reason.is_none() && group.applied < group.committed
     }
 }
@@ -88,8 +87,7 @@ impl Queries for InlineQueries {
         query: Bytes,
         options: ReadOptions,
     ) -> Result<Answer, ReadError> {
-        let fresh =
-            self.backend.read_barrier(shard, options.consistency, options.within).await?;
+        let fresh = self.backend.read_barrier(shard, options.consistency, options.within).await?;
         self.readers.answer(fresh.group, &query).ok_or(ReadError::Closed)
     }
 }

@@ -112,9 +112,9 @@ impl Healing<'_, '_> {
                 return violation(format!("{id} wants to {change}, although that node answers"));
             }
             let backend = Arc::clone(&self.cluster.running[id].backend);
-            call.spawn(
-                async move { backend.change_members(change, CHANGE_TIMEOUT).await.is_ok() },
-            );
+            call.spawn(async move {
+                backend.admin().change_members(change, CHANGE_TIMEOUT).await.is_ok()
+            });
             has_begun = true;
         }
         Ok(has_begun)

@@ -7,10 +7,10 @@ use quorate::access::{
     Access, AccessError, Attributed, Caller, DenialKind, Limit, Pattern, Policy, ROOT, Right,
 };
 use quorate::kv::{KvError, Op, PutOptions};
+use quorate::plugin::{Backend, BackendExt as _};
 use quorate::{
     Accepted, Bytes, Cursor, Decision, Frame, FrameId, Handler, HandlerError, Kv, Node,
-    ProposeError, Rejection, Backend, BackendExt as _, Reply, Scope, Session, SessionId,
-    ShardKey,
+    ProposeError, Rejection, Reply, Scope, Session, SessionId, ShardKey,
 };
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
@@ -21,7 +21,12 @@ struct Recorder(UnboundedSender<Accepted>);
 
 #[async_trait::async_trait]
 impl Handler for Recorder {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
         batch.iter().try_for_each(|it| self.0.send(it.clone()).map_err(HandlerError::new))
     }
 }
@@ -53,7 +58,7 @@ async fn grant(node: &Node, principal: &str, namespaces: &str, rights: &[Right])
 /// Opens a session, and returns its first frame.
 async fn first_frame(replicator: &Arc<dyn Backend>) -> Frame {
     let session = SessionId::random().unwrap();
-    replicator.propose(Frame::open_session(session, shard()), MINUTE).await.unwrap();
+    let _ = replicator.propose(Frame::open_session(session, shard()), MINUTE).await.unwrap();
     Frame::new(FrameId { session, serial: 1 }, shard(), Op::put(b"key", b"value").encode())
 }
 
@@ -166,24 +171,22 @@ async fn subscribers_get_the_operations_that_they_may_watch() {
 
 #[tokio::test(start_paused = true)]
 async fn subscribers_get_replies_only_with_the_read_right() {
-    /// Reports whether each batch came with replies.
+    /// Reports whether each frame came with its reply.
     #[derive(Debug)]
     struct Replies(UnboundedSender<bool>);
 
     #[async_trait::async_trait]
     impl Handler for Replies {
-        async fn handle(&self, _: &[Accepted]) -> Result<(), HandlerError> {
-            self.0.send(false).map_err(HandlerError::new)
+        async fn handle_with_cursor(
+            &self,
+            batch: &[Accepted],
+            replies: Option<&[Bytes]>,
+            _: &Cursor,
+        ) -> Result<(), HandlerError> {
+            batch.iter().try_for_each(|_| self.0.send(replies.is_some()).map_err(HandlerError::new))
         }
         fn wants_replies(&self) -> bool {
             true
-        }
-        async fn handle_with_replies(
-            &self,
-            _: &[Accepted],
-            _: &[Bytes],
-        ) -> Result<(), HandlerError> {
-            self.0.send(true).map_err(HandlerError::new)
         }
     }
 

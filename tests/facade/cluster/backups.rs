@@ -19,7 +19,7 @@ async fn backup_may_be_the_first_call_after_a_start() {
             cluster.restart(FIRST).await.unwrap();
 
             let request = BackupRequest { consistency, previous: Vec::new() };
-            let source = cluster.node(FIRST).backend().backup(request, MINUTE).await;
+            let source = cluster.node(FIRST).backend().admin().backup(request, MINUTE).await;
             let case = format!("{size} of {driver}, {consistency:?}");
             let mut source = source.expect(&case);
             assert!(source.head().groups[0].position.index >= stored);

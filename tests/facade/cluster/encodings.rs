@@ -7,10 +7,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use quorate::database::{Handle, Link, Machine, Queries};
 use quorate::kv::ReadOptions;
+use quorate::plugin::Backend;
 use quorate::state::{Context, Replicated, State};
 use quorate::{
     Bytes, Config, Decision, ErrorKind, Frame, FrameRole, Kv, Node, NodeBuilder, ProposeError,
-    ReadError, Backend, Session, ShardKey,
+    ReadError, Session, ShardKey,
 };
 use quorate_conformance::database::{Redb, RedbCommand};
 use quorate_conformance::fake::{FakeReplicator, Script};

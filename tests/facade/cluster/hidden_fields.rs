@@ -128,7 +128,7 @@ impl Upgrade {
 
     async fn lead(&self, node: u64) {
         let node = NodeId::new(node);
-        self.cluster.node(node).backend().transfer(GROUP, node, MINUTE).await.unwrap();
+        self.cluster.node(node).backend().admin().transfer(GROUP, node, MINUTE).await.unwrap();
     }
 }
 

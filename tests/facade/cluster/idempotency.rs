@@ -28,23 +28,22 @@ async fn key_moves_with_its_namespace_and_expires_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscriber_gets_the_plain_operation_and_a_repeat_as_refused() {
+async fn subscriber_gets_the_plain_operation_and_no_repeat() {
     #[derive(Debug)]
     struct Recorder(UnboundedSender<(Bytes, Bytes)>);
 
     #[async_trait::async_trait]
     impl Handler for Recorder {
-        async fn handle(&self, _: &[Accepted]) -> Result<(), HandlerError> {
-            Ok(())
-        }
         fn wants_replies(&self) -> bool {
             true
         }
-        async fn handle_with_replies(
+        async fn handle_with_cursor(
             &self,
             batch: &[Accepted],
-            replies: &[Bytes],
+            replies: Option<&[Bytes]>,
+            _: &Cursor,
         ) -> Result<(), HandlerError> {
+            let replies = replies.unwrap_or_default();
             let mut pairs = batch.iter().map(|it| it.frame.payload.clone()).zip(replies.to_vec());
             pairs.try_for_each(|pair| self.0.send(pair).map_err(HandlerError::new))
         }
@@ -56,12 +55,13 @@ async fn subscriber_gets_the_plain_operation_and_a_repeat_as_refused() {
     node.kv().put(&shard(), b"other", b"", PutOptions::default().within(MINUTE)).await.unwrap();
     let (sender, mut frames) = unbounded_channel();
     let handler = Arc::new(Recorder(sender));
-    let _subscription =
-        node.backend().subscribe(Scope::All, Cursor::now(), handler).await.unwrap();
-    for is_refused in [false, true] {
-        attempt(node).await;
+    let _subscription = node.backend().subscribe(Scope::All, Cursor::now(), handler).await.unwrap();
+    attempt(node).await;
+    attempt(node).await;
+    node.kv().put(&shard(), b"last", b"", PutOptions::default()).await.unwrap();
+    for put in [Op::put(b"key", b"value"), Op::put(b"last", b"")] {
         let (payload, reply) = frames.recv().await.unwrap();
-        assert_eq!(payload, Op::put(b"key", b"value").encode());
-        assert_eq!(matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)), is_refused);
+        assert_eq!(payload, put.encode());
+        assert!(matches!(Reply::decode(&reply), Ok(Reply::Put { .. })));
     }
 }

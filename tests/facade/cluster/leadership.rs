@@ -34,7 +34,7 @@ async fn slow_watcher_notices_interrupted_leadership() {
     let mut watch = nodes[0].watch_leadership(GROUP).unwrap();
     let before = next(&mut watch).await.unwrap();
     for to in [1, 0] {
-        nodes[0].backend().transfer(GROUP, id(nodes[to]), MINUTE).await.unwrap();
+        nodes[0].backend().admin().transfer(GROUP, id(nodes[to]), MINUTE).await.unwrap();
     }
     nodes[0].ready(MINUTE).await.unwrap();
     let after = next(&mut watch).await.unwrap();
@@ -47,7 +47,7 @@ async fn watch_ends_without_a_leader_when_the_node_is_closed_or_dropped() {
     let (dropped, closed, _other) =
         (open(&network, 1).await, open(&network, 2).await, open(&network, 3).await);
     dropped.ready(MINUTE).await.unwrap();
-    dropped.backend().transfer(GROUP, NodeId::new(1), MINUTE).await.unwrap();
+    dropped.backend().admin().transfer(GROUP, NodeId::new(1), MINUTE).await.unwrap();
     closed.ready(MINUTE).await.unwrap();
     let watches = [&dropped, &closed].map(|node| node.watch_leadership(GROUP).unwrap());
     closed.close().await.unwrap();

@@ -82,12 +82,12 @@ async fn requests_of_another_cluster_change_nothing() {
     let ((ours, _), (theirs, requests)) = (recorded(1).await, recorded(2).await);
     let ([leader, sender], [_, stranger]) = (nodes(&ours), nodes(&theirs));
     // A new leader makes the stranger open a new stream of forwards.
-    leader.backend().transfer(GROUP, NodeId::new(3), MINUTE).await.unwrap();
-    stranger.backend().transfer(GROUP, NodeId::new(3), MINUTE).await.unwrap();
+    leader.backend().admin().transfer(GROUP, NodeId::new(3), MINUTE).await.unwrap();
+    stranger.backend().admin().transfer(GROUP, NodeId::new(3), MINUTE).await.unwrap();
     requests.lock().unwrap().clear();
     put(stranger, PutOptions::default()).await;
     let removal = MemberChange::Remove { node: NodeId::new(4) };
-    stranger.backend().change_members(removal, MINUTE).await.unwrap();
+    stranger.backend().admin().change_members(removal, MINUTE).await.unwrap();
 
     deliver(&requests, sender, ours.node(NodeId::new(3))).await;
     assert!(!has_key(sender, ReadOptions::default()).await);
@@ -99,8 +99,8 @@ async fn late_request_does_not_run_again_at_a_later_leader() {
     let (cluster, requests) = recorded(1).await;
     let [_, sender, third, fourth] = nodes(&cluster);
     requests.lock().unwrap().clear();
-    sender.backend().transfer(GROUP, id(fourth), MINUTE).await.unwrap();
-    fourth.backend().transfer(GROUP, id(third), MINUTE).await.unwrap();
+    sender.backend().admin().transfer(GROUP, id(fourth), MINUTE).await.unwrap();
+    fourth.backend().admin().transfer(GROUP, id(third), MINUTE).await.unwrap();
 
     deliver(&requests, sender, third).await;
     assert_eq!(sender.status().groups[0].leader, Some(id(third)));

@@ -142,10 +142,13 @@ async fn value_that_is_not_read_back_replaces_no_checkpoint_and_can_be_removed()
             let node = cluster.node(two);
             assert_eq!(other(node).propose(Command::Add(1)).await.unwrap(), count);
             node.checkpoint(MINUTE).await.unwrap_err();
-            let compared = node.backend().compare_state(GROUP, MINUTE).await;
+            let compared = node.backend().admin().compare_state(GROUP, MINUTE).await;
             assert_says(compared.unwrap_err(), &["not compared", cause]);
             let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
-            assert_says(node.backend().backup(request, MINUTE).await.err().unwrap(), &[cause]);
+            assert_says(
+                node.backend().admin().backup(request, MINUTE).await.err().unwrap(),
+                &[cause],
+            );
             assert_says(problem(node, "value_not_storable").await, &["tally", "acme/jobs", cause]);
             assert_says(tally(node).propose(Command::Add(1)).await.unwrap_err(), &["remove"]);
         }
@@ -175,7 +178,7 @@ async fn leader_with_another_reply_or_value_steps_aside() {
 async fn tie_pauses_the_service_until_a_third_voter_decides() {
     let cluster = raft().await;
     let [one, two, three] = nodes(&cluster);
-    two.backend().compare_state(GROUP, MINUTE).await.unwrap();
+    two.backend().admin().compare_state(GROUP, MINUTE).await.unwrap();
     cluster.partition(&[id(three)]);
     tally(two).propose(Command::DifferInReply).await.unwrap();
     assert_says(problem(two, "group_halted").await, &["n1 has", "n2 has", "n3 has not reported"]);
@@ -197,7 +200,7 @@ async fn comparison_that_a_member_has_missed_is_repeated() {
             tokio::time::sleep(Duration::from_secs(5)).await;
             cluster.heal();
         };
-        tokio::join!(two.backend().compare_state(GROUP, MINUTE), heal).0.unwrap();
+        tokio::join!(two.backend().admin().compare_state(GROUP, MINUTE), heal).0.unwrap();
     }
 }
 
@@ -235,7 +238,7 @@ async fn node_votes_while_its_query_runs() {
         builder.register::<Tally>().open().await.unwrap()
     };
     let (one, two) = &tokio::join!(open(1), open(2));
-    one.backend().transfer(GROUP, id(one), MINUTE).await.unwrap();
+    one.backend().admin().transfer(GROUP, id(one), MINUTE).await.unwrap();
     tally(two).propose(Command::Add(1)).await.unwrap();
     let meet = async || tokio::task::spawn_blocking(|| MEETING.wait()).await.unwrap();
     let write = async {

@@ -196,7 +196,7 @@ async fn three_nodes_keep_the_data_and_agree_over_restarts() {
             let effects = outbox.effects(None).await.unwrap().into_iter();
             let effects = effects.map(|(_, effect)| meaning(&wire::decode(&effect).unwrap()));
             assert_eq!(Vec::from_iter(effects), sent[..sent.len() - 1]);
-            node.backend().compare_state(GROUP, MINUTE).await.unwrap();
+            node.backend().admin().compare_state(GROUP, MINUTE).await.unwrap();
             let mut problems = node.status().problems;
             problems.retain(|it| it.kind != "effects_waiting");
             assert_eq!(problems, []);

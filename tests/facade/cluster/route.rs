@@ -9,10 +9,11 @@ use quorate::kv::{
     Changes, Got, KvReadError, NamespacePage, OrgPage, OrgReadOptions, Page, ReadOptions, Reads,
     Scan, WaitingQuery,
 };
+use quorate::plugin::Backend;
 use quorate::shard::envelope;
 use quorate::state::wire;
 use quorate::testing::Cluster;
-use quorate::{Bytes, Decision, Frame, Kv, ProposeError, ReadError, Backend, Session, ShardKey};
+use quorate::{Bytes, Decision, Frame, Kv, ProposeError, ReadError, Session, ShardKey};
 use quorate_conformance::fake::{FakeReplicator, Script};
 use tokio::time::{sleep, timeout};
 

@@ -4,8 +4,9 @@ use std::fmt::Debug;
 use std::sync::Mutex;
 
 use quorate::testing::MemoryHub;
+
 use quorate::{
-    Batch, CheckpointPairs, CheckpointReader, Cursor, NodeId, Outcomes, BackendExt as _,
+    Batch, CheckpointPairs, CheckpointReader, Cursor, NodeId, Outcomes, ReplicatorExt as _,
     RestoreError, Scope, StateMachine,
 };
 use tokio::runtime::Builder;
@@ -98,7 +99,7 @@ async fn stopped_group_is_logged_and_named_by_its_peers() {
     let open = |id| builder(&hub, id).open_with(Fragile(id));
     let (one, _two, _three) = tokio::try_join!(open(1), open(2), open(3)).unwrap();
     one.ready(MINUTE).await.unwrap();
-    one.backend().transfer(GROUP, NodeId::new(1), MINUTE).await.unwrap();
+    one.backend().admin().transfer(GROUP, NodeId::new(1), MINUTE).await.unwrap();
     let session = one.session().unwrap();
     session.propose(&shard(), "", MINUTE).await.unwrap();
     tokio::time::sleep(MINUTE).await;
@@ -118,7 +119,7 @@ fn node_and_subscriptions_report_the_end_of_their_runtime() {
     let first = runtime();
     let cluster = first.block_on(raft(""));
     let [node] = nodes(&cluster);
-    let subscribe = || node.backend().accepted(Scope::All, Cursor::now());
+    let subscribe = || node.replicator().accepted(Scope::All, Cursor::now());
     let early = first.block_on(subscribe()).unwrap();
     drop(first);
     let health = node.status().health.to_string();

@@ -7,8 +7,9 @@ use futures_util::StreamExt as _;
 use quorate::kv::Op;
 use quorate::state::{Context, Replicated};
 use quorate::testing::Cluster;
+
 use quorate::{
-    Cursor, Decision, ErrorKind, GroupId, Node, Position, BackendExt as _, Scope, ShardKey,
+    Cursor, Decision, ErrorKind, GroupId, Node, Position, ReplicatorExt as _, Scope, ShardKey,
     WaitError,
 };
 use quorate_conformance::until;
@@ -39,7 +40,7 @@ async fn frame_is_applied_once_however_often_it_is_proposed() {
     let cluster = raft("").await;
     let [first, second] = nodes(&cluster);
     put(first, &shard()).await;
-    let mut stream = first.backend().accepted(Scope::All, Cursor::now()).await.unwrap();
+    let mut stream = first.replicator().accepted(Scope::All, Cursor::now()).await.unwrap();
     let frame = first.frame(&shard(), Op::put(b"key", b"").encode());
     cluster.partition(&[id(first)]);
     assert_eq!(first.propose(&frame).await.unwrap(), Decision::Timeout);
@@ -72,7 +73,7 @@ async fn lagging_node_catches_up_with_a_cursor_or_says_that_it_cannot() {
 async fn cursor_of_a_stream_is_complete_and_exact_after_each_frame() {
     let cluster = raft("shard.groups = 4").await;
     let [node] = nodes(&cluster);
-    let open = async |from| node.backend().accepted(Scope::All, from).await.unwrap();
+    let open = async |from| node.replicator().accepted(Scope::All, from).await.unwrap();
     let mut stored = open(Cursor::now()).await.cursor();
     let (mut accepted, mut read) = (Vec::new(), Vec::new());
     for name in 0..12 {
@@ -102,6 +103,7 @@ async fn revoked_subscriber_gets_no_cursor_past_the_frames_that_it_lacks() {
     access.grant("ann", all(), &[Right::Watch], MINUTE).await.unwrap();
     let (ann, (sender, stored)) =
         (Arc::clone(node.authorizer("ann").kv().unwrap().session().backend()), mpsc::channel());
+    let ann = <dyn quorate::Replicator>::over(ann).unwrap();
     let scope = || Scope::Shard(shard());
     let subscribed =
         ann.subscribe_fn(scope(), Cursor::now(), move |_, it| Ok(sender.send(it.clone())?));

@@ -103,7 +103,9 @@ async fn dates(hours: [u64; 4]) -> Vec<Option<CalendarTime>> {
     }
     let mut dates = Vec::new();
     for index in 1..=nodes[3].status().groups[0].applied {
-        dates.push(batch_date(&nodes[3].backend().decided(GROUP, index).await.unwrap().body));
+        dates.push(batch_date(
+            &nodes[3].backend().admin().decided(GROUP, index).await.unwrap().body,
+        ));
     }
     dates
 }

@@ -168,7 +168,11 @@ async fn group_switches_when_its_last_old_member_is_gone() {
         sleep(MINUTE).await;
         assert!(problem(node).unwrap().contains(&old.to_string()));
         assert_eq!(counter(member).propose(Command::Add).await.unwrap(), new.number() - 2);
-        node.backend().change_members(MemberChange::Remove { node: old }, MINUTE).await.unwrap();
+        node.backend()
+            .admin()
+            .change_members(MemberChange::Remove { node: old }, MINUTE)
+            .await
+            .unwrap();
     }
     sleep(MINUTE).await;
     let [_, _, _, new @ ..] = nodes::<6>(&cluster);

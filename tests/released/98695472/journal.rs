@@ -227,8 +227,12 @@ struct Forwarder(mpsc::UnboundedSender<Accepted>);
 
 #[async_trait]
 impl Handler for Forwarder {
-    async fn handle(&self, batch: &[Accepted]) -> std::result::Result<(), HandlerError> {
-        assert!(!batch.is_empty(), "the contract rules out empty batches");
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[quorate::Bytes]>,
+        _: &Cursor,
+    ) -> std::result::Result<(), HandlerError> {
         let mut lines = batch.iter().filter(|accepted| contains(accepted, MARK));
         lines.try_for_each(|accepted| self.0.send(accepted.clone()).map_err(HandlerError::new))
     }

@@ -7,7 +7,7 @@ use quorate_client::{Client, ClientConfig};
 use quorate_conformance::replicator::Cluster;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
-use quorate_replicator::{Driver, Backend};
+use quorate_replicator::{Backend, Driver};
 
 use crate::served::Served;
 
@@ -38,7 +38,7 @@ where
     Hosted<D>: Driver<Config = D::Config>,
 {
     fn nodes(&self) -> Vec<Arc<dyn Backend>> {
-        self.clients.iter().map(Client::replicator).collect()
+        self.clients.iter().map(Client::backend).collect()
     }
 
     async fn restart(&self, node: usize) -> bool {

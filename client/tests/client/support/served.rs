@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use quorate_client::{Client, ClientConfig, ClientError, Service};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
-use quorate_replicator::{ClusterId, Driver, Durability, NodeId, Backend, Transport as _};
+use quorate_replicator::{Backend, ClusterId, Driver, Durability, NodeId, Transport as _};
 use quorate_shard::{Shards, ShardsBuilder};
 use quorate_transport_network::{
     Authority, Clients, Identity, Limits, NetworkConfig, Subject, Validity,

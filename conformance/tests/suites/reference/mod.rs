@@ -15,10 +15,10 @@ use quorate_replicator::limits::{
     FRAME_BYTES_MAX, PROPOSE_MANY_MAX, REPLY_KEPT_BYTES_MAX, SESSION_UNSETTLED_MAX,
 };
 use quorate_replicator::{
-    Accepted, Batch, BatchFrame, Bytes, CloseError, Commit, Consistency, Cursor, Decision,
-    Durability, Event, EventStream, Frame, FrameId, FrameRole, GroupId, GroupStatus, Handler,
-    Health, HistoryId, LogTime, NodeId, Outcomes, Pinned, Position, ProposeError, ReadError,
-    Rejection, Backend, Reply, Resource, Role, Scope, SessionId, ShardKey, StateMachine, Status,
+    Accepted, Admin, Backend, Batch, BatchFrame, Bytes, CloseError, Commit, Consistency, Cursor,
+    Decision, Durability, Event, EventStream, Frame, FrameId, FrameRole, GroupId, GroupStatus,
+    Handler, Health, HistoryId, LogTime, NodeId, Outcomes, Pinned, Position, ProposeError,
+    ReadError, Rejection, Reply, Resource, Role, Scope, SessionId, ShardKey, StateMachine, Status,
     SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
 };
 use tokio::sync::watch;
@@ -316,6 +316,9 @@ impl Shared {
             let what = "payload in bytes".into();
             return Err(ProposeError::TooLarge { what, size, limit: FRAME_BYTES_MAX });
         }
+        if frame.role() != FrameRole::Mutation && size > 0 {
+            return Err(ProposeError::Invalid { reason: "this serial takes no payload".into() });
+        }
         if frame.settled > frame.id.serial && self.fault != Fault::TakesSettledAboveSerial {
             return Err(ProposeError::Invalid { reason: "settled is above the serial".into() });
         }
@@ -441,10 +444,6 @@ impl Backend for Node {
         Ok(kept.decided.get(&id.serial).map_or(Decision::Undecided, |(_, known)| known.clone()))
     }
 
-    async fn history_id(&self, _: Duration) -> Result<HistoryId, ReadError> {
-        Ok(self.shared.history_id)
-    }
-
     async fn subscribe(
         &self,
         scope: Scope,
@@ -509,6 +508,11 @@ impl Backend for Node {
                     SubscriptionEnd::Failed { cursor: task.cursor.borrow().clone(), error }
                 }
             };
+            if let SubscriptionEnd::Cancelled { cursor } = &end
+                && !*task.cancelled.borrow()
+            {
+                let _ = handler.handle_with_cursor(&[], None, cursor).await;
+            }
             drop(handler);
             task.end.send_replace(Some(end));
         });
@@ -531,10 +535,6 @@ impl Backend for Node {
             return Ok(Position::origin(GROUP));
         }
         Ok(self.shared.core().reached())
-    }
-
-    async fn pinned(&self, _: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        Err(if self.is_closed() { ReadError::Closed } else { ReadError::NoCheckpoint })
     }
 
     fn group(&self, _: &ShardKey) -> GroupId {
@@ -561,17 +561,32 @@ impl Backend for Node {
         status
     }
 
+    async fn close(&self) -> Result<(), CloseError> {
+        self.closed.send_replace(true);
+        Ok(())
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+}
+
+#[async_trait]
+impl Admin for Node {
+    async fn history_id(&self, _: Duration) -> Result<HistoryId, ReadError> {
+        Ok(self.shared.history_id)
+    }
+
+    async fn pinned(&self, _: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
+        Err(if self.is_closed() { ReadError::Closed } else { ReadError::NoCheckpoint })
+    }
+
     fn events(&self) -> EventStream {
         let mut closed = self.closed.subscribe();
         Box::pin(NoEvents(Box::pin(async move {
             // A dropped node counts as closed.
             let _ = closed.wait_for(|closed| *closed).await;
         })))
-    }
-
-    async fn close(&self) -> Result<(), CloseError> {
-        self.closed.send_replace(true);
-        Ok(())
     }
 }
 

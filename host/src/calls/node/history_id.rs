@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Consistency, Decision, Frame, GroupId, HistoryId, ReadError, Backend as _,
-    BackendExt as _, SessionId,
+    Backend as _, BackendExt as _, Consistency, Decision, Frame, GroupId, HistoryId, ReadError,
+    SessionId,
 };
 
 use super::HostNode;

@@ -1,6 +1,7 @@
 //! Passes proposals to the groups, and waits for their decisions.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::HashedFrame;
@@ -11,15 +12,12 @@ use tracing::{field, trace_span};
 use super::HostNode;
 use crate::threads::command::{Command, ForGroup, SpreadPart};
 use crate::threads::inbox::NotQueued;
+use crate::threads::parked::{ParkedCall, Until};
 use crate::threads::waiters::{ProposeManyAnswer, Timed};
 
-/// The pause after which a proposal checks whether the move of its namespace has ended. It doubles
-/// up to the maximum, since most moves are short, and many proposals may wait for a long one.
-const MOVE_PAUSE_FIRST: Duration = Duration::from_millis(2);
-const MOVE_PAUSE_MAX: Duration = Duration::from_millis(40);
-
-/// The pause after which a proposal checks whether a checkpoint has made room for it.
-const ROOM_PAUSE: Duration = Duration::from_millis(20);
+/// How long before its deadline a proposal stops waiting for space. A client then still gets the
+/// refusal, instead of an unknown outcome.
+const REFUSAL_MARGIN: Duration = Duration::from_millis(20);
 
 impl HostNode {
     /// Repeats a proposal that finds no room, unless the shortage outlasts the next checkpoint.
@@ -37,23 +35,31 @@ impl HostNode {
                 return answer;
             }
             loop {
-                let (is_full, awaits_checkpoint) = {
+                let (is_full, awaits_space) = {
                     let status = self.shared.status_cache();
-                    (status.full, status.awaits_checkpoint && !status.closing)
+                    (status.full, status.awaits_space())
                 };
                 if !is_full && !left().is_zero() {
                     break;
                 }
-                if !awaits_checkpoint || left() <= ROOM_PAUSE || !self.sleep(ROOM_PAUSE).await {
+                let until = deadline.saturating_sub(REFUSAL_MARGIN);
+                if !awaits_space
+                    || left() <= REFUSAL_MARGIN
+                    || self.park(Until::Space, until).await.is_err()
+                {
                     return answer;
                 }
             }
         }
     }
 
-    /// Returns `false` if the node's runtime has ended. The caller may be outside of any runtime.
-    async fn sleep(&self, pause: Duration) -> bool {
-        self.runtime.spawn(async move { tokio::time::sleep(pause).await }).await.is_ok()
+    /// Waits until a round finds that the condition holds, that the deadline has passed, or that
+    /// the node closes.
+    async fn park(&self, until: Until, deadline: Duration) -> Result<(), NotQueued> {
+        let (waker, woken) = oneshot::channel();
+        self.shared.inbox.request(Command::Park(ParkedCall { until, deadline, waker }))?;
+        self.watchdog.wait(woken, deadline).await;
+        Ok(())
     }
 
     pub(super) async fn propose_frame(
@@ -145,19 +151,15 @@ impl HostNode {
                 Err(_) => return Ok(false),
             }
         }
-        let mut pause = MOVE_PAUSE_FIRST;
-        while self.routing.must_wait(frame) {
+        while let Some(router) = self.routing.router.as_ref().filter(|it| it.must_wait(frame)) {
             if *self.shared.closing.borrow() {
                 return Err(ProposeError::Closed { submitted: false });
             }
             if self.clock.now() >= call.1 {
                 return Ok(false);
             }
-            if !self.sleep(pause).await {
-                // Without timers, the frame is rejected and proposed again until the move ends.
-                break;
-            }
-            pause = MOVE_PAUSE_MAX.min(2 * pause);
+            let moved = Until::Moved(Arc::clone(router), Box::new(frame.clone()));
+            self.park(moved, call.1).await.map_err(|refused| self.propose_refused(refused))?;
         }
         Ok(true)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_engine::SubscriptionId;
 use quorate_replicator::{
-    Consistency, Cursor, GroupId, Handler, Position, ReadError, Backend as _, Resource, Scope,
+    Backend as _, Consistency, Cursor, GroupId, Handler, Position, ReadError, Resource, Scope,
     SubscribeError, Subscription,
 };
 use tokio::sync::mpsc;
@@ -35,7 +35,8 @@ impl HostNode {
         let (events, receiver) = mpsc::unbounded_channel();
         let failed = Arc::clone(&self.failed_subscriptions);
         let control = Arc::new(Control::new(scope.clone(), groups.clone(), from.clone(), failed));
-        let (wants_replies, needs_void_marks) = (handler.wants_replies(), handler.needs_void_marks());
+        let (wants_replies, needs_void_marks) =
+            (handler.wants_replies(), handler.needs_void_marks());
         let recipient =
             Recipient { events, control: Arc::clone(&control), wants_replies, needs_void_marks };
         let mut ids = Vec::new();

@@ -15,8 +15,8 @@ use quorate_engine::{
 };
 use quorate_host::{HostConfig, Hosted, LogConfig};
 use quorate_replicator::{
-    Capabilities, ClusterId, Consistency, Decision, Driver, Env, Frame, Health, MonotonicClock,
-    NodeId, OpenError, Backend, SessionId, Tolerance,
+    Backend, Capabilities, ClusterId, Consistency, Decision, Driver, Env, Frame, Health,
+    MonotonicClock, NodeId, OpenError, SessionId, Tolerance,
 };
 use quorate_storage::{Body, Index, Record, Recovered, SimDisk};
 use quorate_transport_memory::MemoryHub;

@@ -12,8 +12,8 @@ use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted, SwitchError, SwitchOptions, SwitchReport, VerifyReport};
 use quorate_replicator::{
-    ClusterId, Commit, Consistency, Cursor, Decision, Driver, Durability, Env, Frame, FrameId,
-    GroupId, MonotonicClock, NodeId, OpenError, Backend, SessionId, ShardKey, StateMachine,
+    Backend, ClusterId, Commit, Consistency, Cursor, Decision, Driver, Durability, Env, Frame,
+    FrameId, GroupId, MonotonicClock, NodeId, OpenError, SessionId, ShardKey, StateMachine,
 };
 use quorate_shard::Shards;
 use quorate_shard::kv::{self, Op, Scan};
@@ -96,10 +96,7 @@ impl Home {
     }
 
     /// Opens the node, and returns it with a read handle to its state.
-    pub(crate) async fn open(
-        &self,
-        kind: Kind,
-    ) -> Result<(Arc<dyn Backend>, Shards), OpenError> {
+    pub(crate) async fn open(&self, kind: Kind) -> Result<(Arc<dyn Backend>, Shards), OpenError> {
         let (machine, shards) = Shards::builder().build();
         let machine = Box::new(machine);
         let opened =

@@ -29,7 +29,7 @@ async fn fork_and_original_group_ignore_each_other() {
         model.put(&alone, 20).await;
         theirs.put(&cluster.node(node(2)), 20).await;
         // The candidate requests votes from all voters, including the forked node.
-        let moved = cluster.node(node(2)).transfer(GroupId::new(0), node(to), LONG).await;
+        let moved = cluster.node(node(2)).admin().transfer(GroupId::new(0), node(to), LONG).await;
         assert!(moved.is_ok(), "{moved:?}");
     }
     model.repeat(&alone).await;

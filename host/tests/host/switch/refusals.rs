@@ -227,7 +227,7 @@ async fn refuses_a_replica_that_was_removed_or_never_added() {
     let model = Model::new(100);
     model.open_session(&cluster.node(node(1))).await;
     let asked = cluster.node(node(1));
-    asked.change_members(MemberChange::Remove { node: node(2) }, LONG).await.unwrap();
+    asked.admin().change_members(MemberChange::Remove { node: node(2) }, LONG).await.unwrap();
     let stranger = cluster.start(NodeId::new(3)).await.unwrap();
     drop((asked, stranger));
     cluster.close().await;

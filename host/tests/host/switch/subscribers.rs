@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use quorate_host::SwitchOptions;
 use quorate_replicator::{
-    Accepted, Cursor, Handler, HandlerError, Position, Backend, Scope, SubscribeError,
+    Accepted, Backend, Bytes, Cursor, Handler, HandlerError, Position, Scope, SubscribeError,
 };
 use tokio::sync::watch;
 
@@ -20,8 +20,12 @@ struct Seen {
 
 #[async_trait]
 impl Handler for Seen {
-    async fn handle_with_cursor(&self, batch: &[Accepted], _: Option<&[quorate_replicator::Bytes]>, _: &quorate_replicator::Cursor) -> Result<(), HandlerError> {
- if batch.is_empty() { return Ok(()); }
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        _: &Cursor,
+    ) -> Result<(), HandlerError> {
         let mut positions = self.positions.lock().unwrap();
         positions.extend(batch.iter().map(|accepted| accepted.position));
         self.count.send_replace(positions.len());
@@ -74,7 +78,7 @@ async fn old_cursor_resumes_or_gets_the_snapshot_position() {
     assert_eq!(Cursor::after(seen.iter().copied()), model.cursor());
     let snapshot = compacted(&raft, early).await;
     // The snapshot covers the missed frames, and a subscription delivers the later ones.
-    let pinned = raft.pinned(&shard()).await.unwrap();
+    let pinned = raft.admin().pinned(&shard()).await.unwrap();
     assert!(pinned.position() >= snapshot);
     assert_eq!(see(&raft, Cursor::after([snapshot]), 10).await, seen);
     raft.close().await.unwrap();

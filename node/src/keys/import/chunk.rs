@@ -4,9 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{
-    Commit, Decision, ErrorKind, Frame, Moved, ProposeError, Backend, ShardKey, Signer,
-};
+use quorate::plugin::Backend;
+use quorate::{Commit, Decision, ErrorKind, Frame, Moved, ProposeError, ShardKey, Signer};
 use tokio::time::Instant;
 
 use super::retry::{BACKOFF, chunk_timeout};

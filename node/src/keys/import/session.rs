@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::limits::SESSION_IDLE_MS;
+use quorate::plugin::Backend;
 use quorate::{
     Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, Moved, ProposeError, ReadError,
-    Rejection, Backend, SessionId, ShardKey, Signer,
+    Rejection, SessionId, ShardKey, Signer,
 };
 use tokio::time::Instant;
 
@@ -299,24 +300,21 @@ impl<'a> Session<'a> {
                 None => Ok(Frame::open_session(self.id, shard.clone())),
             };
             let open = open.map_err(Failure::service)?;
-            let problem =
-                match self.backend.propose(open, self.within.min(ATTEMPT_TIMEOUT)).await {
-                    Ok(Decision::Accept(_)) => return Ok(()),
-                    // The log time that an idle group last reported was stale.
-                    Ok(Decision::Reject(rejection @ Rejection::Expired)) => rejection.to_string(),
-                    Ok(Decision::Reject(rejection)) => return Err(Failure::service(rejection)),
-                    // Nodes may no longer have the proof of an old opening. An unproven answer is
-                    // enough here, because every line gets its own proof.
-                    Ok(Decision::Timeout | Decision::Undecided) if self.is_open(shard).await => {
-                        return Ok(());
-                    }
-                    Ok(Decision::Timeout | Decision::Undecided) => {
-                        "no decision in time".to_string()
-                    }
-                    Err(error) if error.kind() == ErrorKind::Unavailable => error.to_string(),
-                    Err(ProposeError::SessionEnded) => return Err(Failure::service(SESSION_GONE)),
-                    Err(error) => return Err(Failure::service(error)),
-                };
+            let problem = match self.backend.propose(open, self.within.min(ATTEMPT_TIMEOUT)).await {
+                Ok(Decision::Accept(_)) => return Ok(()),
+                // The log time that an idle group last reported was stale.
+                Ok(Decision::Reject(rejection @ Rejection::Expired)) => rejection.to_string(),
+                Ok(Decision::Reject(rejection)) => return Err(Failure::service(rejection)),
+                // Nodes may no longer have the proof of an old opening. An unproven answer is
+                // enough here, because every line gets its own proof.
+                Ok(Decision::Timeout | Decision::Undecided) if self.is_open(shard).await => {
+                    return Ok(());
+                }
+                Ok(Decision::Timeout | Decision::Undecided) => "no decision in time".to_string(),
+                Err(error) if error.kind() == ErrorKind::Unavailable => error.to_string(),
+                Err(ProposeError::SessionEnded) => return Err(Failure::service(SESSION_GONE)),
+                Err(error) => return Err(Failure::service(error)),
+            };
             if Instant::now() > deadline {
                 return Err(Failure::service(format!(
                     "the session could not be opened: {problem}"
@@ -341,8 +339,7 @@ impl<'a> Session<'a> {
         for (shard, _) in self.groups.values() {
             let mut close = Frame::close_session(self.id, shard.clone());
             sign(self.signer.as_deref(), std::slice::from_mut(&mut close))?;
-            if let Err(error) =
-                self.backend.propose(close, self.within.min(ATTEMPT_TIMEOUT)).await
+            if let Err(error) = self.backend.propose(close, self.within.min(ATTEMPT_TIMEOUT)).await
             {
                 // The unused session expires eventually.
                 tracing::warn!(%error, "the session of the import was not closed");

@@ -38,7 +38,7 @@ async fn rows_that_were_deleted_offline_are_found_and_repaired() {
     let cluster = Cluster::new(3, "raft");
     let (mut nodes, config) = (open_all(&cluster).await, config_of(&cluster, 3));
     store(&nodes[2]).propose(append()).await.unwrap();
-    let compare = || nodes[0].backend().compare_state(GROUP, PATIENCE);
+    let compare = || nodes[0].backend().admin().compare_state(GROUP, PATIENCE);
     until_async("all have announced protocol 5", PATIENCE, compare, Result::is_ok).await.unwrap();
     nodes.pop().unwrap().close().await.unwrap();
 
@@ -52,7 +52,7 @@ async fn rows_that_were_deleted_offline_are_found_and_repaired() {
     drop(altered);
 
     let odd = open(config.clone()).await;
-    let found = nodes[0].backend().compare_state(GROUP, PATIENCE).await.unwrap_err();
+    let found = nodes[0].backend().admin().compare_state(GROUP, PATIENCE).await.unwrap_err();
     assert!(found.to_string().contains("differs between n1 and n3"), "{found}");
     assert!(fault_of(&odd).await.contains("the database differs from the majority's"));
     odd.close().await.unwrap_err();
@@ -63,6 +63,6 @@ async fn rows_that_were_deleted_offline_are_found_and_repaired() {
     builtin::repair(&config.node.data_dir, None).unwrap();
     nodes.push(open(config).await);
     assert_eq!(count(store(&nodes[2])).await, 1);
-    nodes[0].backend().compare_state(GROUP, PATIENCE).await.unwrap();
+    nodes[0].backend().admin().compare_state(GROUP, PATIENCE).await.unwrap();
     close_all(nodes).await;
 }

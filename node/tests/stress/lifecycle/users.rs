@@ -10,7 +10,8 @@ use quorate::access::Right;
 use quorate::events::{Append, Appended, Place};
 use quorate::kv::{DeleteOptions, KvError, PutOptions, ReadOptions, Scan};
 use quorate::lock::{LockOptions, Locks};
-use quorate::{Client, GroupId, BackendExt as _};
+use quorate::plugin::BackendExt as _;
+use quorate::{Client, GroupId};
 use tokio::runtime::Runtime;
 
 use super::deployment::{Deployment, Driver, GROUPS, TENANT_NAME};

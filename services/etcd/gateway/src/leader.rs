@@ -54,8 +54,7 @@ impl Leader {
     /// only as long as a failover takes.
     pub(crate) async fn is_missing(&self) -> bool {
         let Tenant { shared, kv, shard, .. } = &*self.tenant;
-        let node =
-            shared.node.as_ref().map_or_else(|| kv.session().backend(), |it| it.backend());
+        let node = shared.node.as_ref().map_or_else(|| kv.session().backend(), |it| it.backend());
         if !matches!(node.health(), Health::Waiting { .. }) {
             return false;
         }

@@ -21,8 +21,7 @@ async fn group(tenant: &Tenant) -> Result<(quorate::Status, GroupStatus), Status
     let backend = tenant.kv.session().backend();
     // The namespace may have moved away from its home group.
     let position = backend.read_barrier(&tenant.shard, Consistency::Local, WITHIN).await;
-    let (id, status) =
-        (position.map_err(|it| errors::of_read(it.into()))?.group, backend.status());
+    let (id, status) = (position.map_err(|it| errors::of_read(it.into()))?.group, backend.status());
     let group = status.groups.iter().find(|it| it.group == id).or_else(|| status.groups.first());
     let group = group.cloned().ok_or(errors::NO_LEADER)?;
     Ok((status, group))

@@ -7,7 +7,7 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_lock::{LockOptions, Locks};
 use quorate_replicator::limits::SESSION_UNSETTLED_MAX;
-use quorate_replicator::{Driver, Durability, Env, MonotonicClock, NodeId, Backend, Session};
+use quorate_replicator::{Backend, Driver, Durability, Env, MonotonicClock, NodeId, Session};
 use quorate_shard::{Kv, Shards};
 
 use crate::support::{builder, shard};

@@ -12,8 +12,8 @@ use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_lock::protocol::{self, Acquired};
 use quorate_lock::{LockExtension, LockStatistics, Locks};
 use quorate_replicator::{
-    Bytes, Commit, Decision, Durability, Frame, FrameId, FrameRole, GroupStatus, Health, NodeId,
-    Position, ProposeError, Backend, Reply, Resource, Role, Session, ShardKey, Status,
+    Backend, Bytes, Commit, Decision, Durability, Frame, FrameId, FrameRole, GroupStatus, Health,
+    NodeId, Position, ProposeError, Reply, Resource, Role, Session, ShardKey, Status,
 };
 use quorate_shard::{Kv, ShardView, Shards, ShardsBuilder, envelope};
 use tokio::time::{Instant, sleep};
@@ -127,7 +127,7 @@ impl Link {
 
     pub(crate) fn deliver_lost(&self) {
         for frame in self.lost.lock().unwrap().drain(..) {
-            self.apply_once(frame);
+            let _ = self.apply_once(frame);
         }
     }
 

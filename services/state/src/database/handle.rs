@@ -24,7 +24,7 @@ use super::queries::Queries;
 use super::wire::{WITH_POSITION, body, payload};
 use crate::adapter::adapt_unresolved;
 use crate::commands::{Commands, cursor_after};
-use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
+use crate::retries::{Retries, retry_read};
 use crate::since::ActiveVersion;
 use crate::state::decode_answer;
 use crate::untyped::{Untyped, not_active_error, with_size_hint};
@@ -56,7 +56,7 @@ pub struct Handle<D> {
 impl<D: Database> Handle<D> {
     #[doc(hidden)]
     pub fn new(link: Option<Arc<Link>>, namespace: &ShardKey) -> Self {
-        let options = ReadOptions::default().within(DEFAULT_TIMEOUT);
+        let options = ReadOptions::default();
         Self {
             link,
             namespace: namespace.clone(),
@@ -161,7 +161,7 @@ impl<D: Database> Handle<D> {
     async fn submit(&self, mut attempt: Attempt, mut within: Duration) -> Result<D::Reply, Error> {
         let mut retries = Retries::new(within);
         let commit = loop {
-            let error = match self.link()?.kv.session().resume(attempt.clone(), within).await {
+            let error = match self.link()?.kv.session().commit(attempt.clone(), within).await {
                 Ok(commit) => break commit,
                 Err(error) => error,
             };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use quorate_replicator::frozen_text::TOO_SLOW;
 use quorate_replicator::own_disk::{Answer, Readers};
-use quorate_replicator::{Bytes, ReadError, Backend, ShardKey};
+use quorate_replicator::{Backend, Bytes, ReadError, ShardKey};
 use quorate_shard::kv::ReadOptions;
 use tokio::sync::Semaphore;
 

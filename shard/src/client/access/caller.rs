@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use quorate_replicator::{
-    AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
-    DecidedBatch, Decision, EventStream, Frame, FrameId, FrameRole, GroupId, Handler, Health,
-    HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Rejection,
-    Backend, Reply, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Admin, Backend, CloseError, Consistency, Cursor, Decision, ErrorKind, Frame, FrameId,
+    FrameRole, GroupId, Handler, Health, Position, ProposeError, ReadError, Rejection, Reply,
+    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
 use super::subscriber::Subscriber;
@@ -23,9 +22,10 @@ use crate::access::principal::{self, ROOT};
 use crate::access::right::Right;
 use crate::access::wire::{Attributed, is_change, operation_of};
 use crate::envelope::denial::Denial;
+use crate::outcome::Outcome;
 
 /// The future of [`Backend::propose`].
-type Proposal<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;
+type Proposing<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;
 
 /// A node's backend, as one authenticated principal may use it.
 ///
@@ -137,7 +137,7 @@ impl Caller {
         outcome
     }
 
-    fn propose_once(&self, frame: &Frame, within: Duration) -> Proposal<'_> {
+    fn propose_once(&self, frame: &Frame, within: Duration) -> Proposing<'_> {
         match self.prepare(frame) {
             Ok(frame) => self.backend.propose(frame, within),
             Err(error) => Box::pin(ready(Err(error))),
@@ -265,7 +265,7 @@ impl Backend for Caller {
         &'life0 self,
         frame: Frame,
         within: Duration,
-    ) -> Proposal<'async_trait>
+    ) -> Proposing<'async_trait>
     where
         'life0: 'async_trait,
         Self: 'async_trait,
@@ -328,10 +328,6 @@ impl Backend for Caller {
         self.backend.subscribe(scope, from, subscriber).await
     }
 
-    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
-        self.backend.history_id(within).await
-    }
-
     async fn read_barrier(
         &self,
         shard: &ShardKey,
@@ -339,22 +335,6 @@ impl Backend for Caller {
         within: Duration,
     ) -> Result<Position, ReadError> {
         self.backend.read_barrier(shard, level, within).await
-    }
-
-    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        self.backend.pinned(shard).await
-    }
-
-    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
-        self.backend.checkpoint(within).await
-    }
-
-    async fn backup(
-        &self,
-        request: BackupRequest,
-        within: Duration,
-    ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
-        self.backend.backup(request, within).await
     }
 
     fn group(&self, shard: &ShardKey) -> GroupId {
@@ -377,10 +357,6 @@ impl Backend for Caller {
         self.backend.health()
     }
 
-    fn metrics(&self) -> Metrics {
-        self.backend.metrics()
-    }
-
     fn end_session(&self, close: Frame) {
         self.backend.end_session(close);
     }
@@ -401,48 +377,20 @@ impl Backend for Caller {
         self.is_embedded.then(|| Arc::clone(&self.backend))
     }
 
-    async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
-        self.backend.decided(group, index).await
-    }
-
-    async fn member_batches(
-        &self,
-        group: GroupId,
-        after: u64,
-    ) -> Result<Vec<DecidedBatch>, ReadError> {
-        self.backend.member_batches(group, after).await
-    }
-
-    async fn change_members(
-        &self,
-        change: MemberChange,
-        within: Duration,
-    ) -> Result<(), AdminError> {
-        self.backend.change_members(change, within).await
-    }
-
-    async fn transfer(
-        &self,
-        group: GroupId,
-        to: NodeId,
-        within: Duration,
-    ) -> Result<(), AdminError> {
-        self.backend.transfer(group, to, within).await
-    }
-
-    async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        self.backend.campaign(group, within).await
-    }
-
-    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        self.backend.compare_state(group, within).await
-    }
-
-    fn events(&self) -> EventStream {
-        self.backend.events()
-    }
-
     async fn close(&self) -> Result<(), CloseError> {
         self.backend.close().await
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self.backend.admin()
+    }
+
+    fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
+        // The replies of a database are its own.
+        Outcome::of(frame, reply).refusal().filter(|_| !self.shards.guards_database())
+    }
+
+    fn first_try(&self, within: Duration) -> Duration {
+        self.backend.first_try(within)
     }
 }

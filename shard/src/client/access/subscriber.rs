@@ -10,7 +10,6 @@ use crate::Shards;
 use crate::access::policy::Policy;
 use crate::access::right::Right;
 use crate::access::wire::{Attributed, is_change, operation_of, without_principal};
-use crate::extension::idempotency::replies::for_subscriber;
 use crate::moves::action::is_move;
 
 /// Wraps the handler of a principal.
@@ -38,19 +37,22 @@ impl Subscriber {
         }
         Some(Accepted { position: accepted.position, frame })
     }
+}
 
-    /// `cursor` is `None` if the backend passes none.
-    async fn deliver(
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Handler for Subscriber {
+    async fn handle_with_cursor(
         &self,
         batch: &[Accepted],
         replies: Option<&[Bytes]>,
-        cursor: Option<&Cursor>,
+        cursor: &Cursor,
     ) -> Result<(), HandlerError> {
         // A frame can have a signed principal or an idempotency key even if there is no policy.
         let is_plain =
             |it: &Accepted| operation_of(&it.frame.payload).len() == it.frame.payload.len();
         if batch.is_empty() || !self.shards.has_policy() && batch.iter().all(is_plain) {
-            return self.forward(batch, replies, cursor).await;
+            return self.handler.handle_with_cursor(batch, replies, cursor).await;
         }
         // The frames of a batch belong to one group.
         let policy = self.shards.policy(&batch[0].frame.shard);
@@ -61,39 +63,8 @@ impl Subscriber {
         let may_read = |it: &Accepted| policy.allows(&self.principal, Right::Read, &it.frame.shard);
         let replies: Option<Vec<_>> = replies
             .filter(|_| frames.iter().all(may_read))
-            .map(|replies| indexes.iter().map(|at| for_subscriber(&replies[*at])).collect());
-        self.forward(&frames, replies.as_deref(), cursor).await
-    }
-
-    async fn forward(
-        &self,
-        batch: &[Accepted],
-        replies: Option<&[Bytes]>,
-        cursor: Option<&Cursor>,
-    ) -> Result<(), HandlerError> {
-        match (replies, cursor) {
-            (_, Some(cursor)) => self.handler.handle_with_cursor(batch, replies, cursor).await,
-            _ if batch.is_empty() => Ok(()),
-            (Some(replies), None) => self.handler.handle_with_replies(batch, replies).await,
-            (None, None) => self.handler.handle(batch).await,
-        }
-    }
-}
-
-#[async_trait]
-#[deny(clippy::missing_trait_methods)]
-impl Handler for Subscriber {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
-        self.deliver(batch, None, None).await
-    }
-
-    async fn handle_with_cursor(
-        &self,
-        batch: &[Accepted],
-        replies: Option<&[Bytes]>,
-        cursor: &Cursor,
-    ) -> Result<(), HandlerError> {
-        self.deliver(batch, replies, Some(cursor)).await
+            .map(|replies| indexes.iter().map(|at| replies[*at].clone()).collect());
+        self.handler.handle_with_cursor(&frames, replies.as_deref(), cursor).await
     }
 
     fn wants_replies(&self) -> bool {
@@ -101,15 +72,6 @@ impl Handler for Subscriber {
     }
 
     fn needs_void_marks(&self) -> bool {
-        // The subscribers of a database expect only its commands.
-        self.handler.needs_void_marks() || self.shards.guards_database()
-    }
-
-    async fn handle_with_replies(
-        &self,
-        batch: &[Accepted],
-        replies: &[Bytes],
-    ) -> Result<(), HandlerError> {
-        self.deliver(batch, Some(replies), None).await
+        self.handler.needs_void_marks()
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_replicator::{GroupStatus, ReadError, Backend, ShardKey};
+use quorate_replicator::{Backend, GroupStatus, ReadError, ShardKey};
 
 /// Remembers that the node has joined all groups, since a status is too costly for every read.
 #[derive(Clone, Debug, Default)]

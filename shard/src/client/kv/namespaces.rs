@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{LogTime, ProposeError, BackendExt as _, SessionError, ShardKey};
+use quorate_replicator::{BackendExt as _, LogTime, ProposeError, SessionError, ShardKey};
 
 use super::Kv;
 use crate::StateLimit;
@@ -181,7 +181,7 @@ impl Kv {
     ///
     /// Cancel safe.
     pub async fn pinned(&self, shard: &ShardKey) -> Result<PinnedKv, KvReadError> {
-        Ok(PinnedKv::new(self.session.backend().pinned(shard).await?))
+        Ok(PinnedKv::new(self.session.backend().admin().pinned(shard).await?))
     }
 
     /// Returns the present log time of a namespace, as the node that answers estimates it. Use it

@@ -79,7 +79,7 @@ impl Kv {
     ///
     /// As [`Session::resume`](quorate_replicator::Session::resume).
     pub async fn resume(&self, attempt: Attempt, within: Duration) -> Result<Committed, KvError> {
-        read_commit(self.session.resume(attempt, within).await?)
+        read_commit(self.session.commit(attempt, within).await?)
     }
 
     /// Returns a client for one attempt of a request, whose writes take effect at most once for

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::application::Reading;
-use quorate_replicator::{Consistency, ReadError, Backend, BackendExt, ShardKey};
+use quorate_replicator::limits::DEFAULT_TIMEOUT;
+use quorate_replicator::{Backend, BackendExt, Consistency, ReadError, ShardKey};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Denial;
@@ -28,9 +29,6 @@ const BARRIERS_MAX: usize = 64;
 /// same read needs a second wait.
 const CATCH_UPS_MAX: usize = 8;
 
-/// The default timeout of calls.
-pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// How fresh a read of one namespace must be.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -40,7 +38,7 @@ pub struct ReadOptions {
     /// The minimum revision of the namespace, or 0 for none. Use it to read a write that another
     /// node acknowledged.
     pub at_least: u64,
-    /// How long to wait. Defaults to two seconds.
+    /// How long to wait. Defaults to ten seconds.
     pub within: Duration,
     /// Whether the caller compares the encoded answers of several nodes. A node then sorts the hash
     /// tables in the answer of a replicated type. Clients need not set this.
@@ -95,7 +93,7 @@ pub struct OrgReadOptions {
     pub consistency: Consistency,
     /// These namespaces must have reached these revisions.
     pub at_least: Vec<(ShardKey, u64)>,
-    /// How long to wait. Defaults to two seconds.
+    /// How long to wait. Defaults to ten seconds.
     pub within: Duration,
 }
 
@@ -301,8 +299,8 @@ impl Reads for Applied {
         key: &[u8],
         options: ReadOptions,
     ) -> Result<Got, KvReadError> {
-        self.refresh(shard, options).await?;
-        self.read(Some(shard), options.within, || self.local.get(shard, key)).await
+        let left = self.refresh(shard, options).await?;
+        self.read(Some(shard), left, || self.local.get(shard, key)).await
     }
 
     async fn scan(
@@ -311,8 +309,8 @@ impl Reads for Applied {
         scan: &Scan,
         options: ReadOptions,
     ) -> Result<Page, KvReadError> {
-        self.refresh(shard, options).await?;
-        self.read(Some(shard), options.within, || self.local.scan(shard, scan)).await
+        let left = self.refresh(shard, options).await?;
+        self.read(Some(shard), left, || self.local.scan(shard, scan)).await
     }
 
     async fn changes(
@@ -323,9 +321,8 @@ impl Reads for Applied {
         max: usize,
         options: ReadOptions,
     ) -> Result<Changes, KvReadError> {
-        self.refresh(shard, options).await?;
-        self.read(Some(shard), options.within, || self.local.changes(shard, from, prefix, max))
-            .await
+        let left = self.refresh(shard, options).await?;
+        self.read(Some(shard), left, || self.local.changes(shard, from, prefix, max)).await
     }
 
     async fn next_changes(
@@ -334,7 +331,7 @@ impl Reads for Applied {
         poll: &LongPoll,
         options: ReadOptions,
     ) -> Result<Changes, KvReadError> {
-        self.refresh(shard, options).await?;
+        let left = self.refresh(shard, options).await?;
         let LongPoll { from, prefix, wait, sleep } = poll;
         if !wait.is_zero() {
             match self.local.next_changes(shard, *from, prefix, sleep(*wait)).await {
@@ -343,7 +340,7 @@ impl Reads for Applied {
             }
         }
         let changes = || self.local.changes(shard, *from, prefix, PAGE_KEYS_MAX);
-        self.read(Some(shard), options.within, changes).await
+        self.read(Some(shard), left, changes).await
     }
 
     async fn query(
@@ -352,9 +349,9 @@ impl Reads for Applied {
         query: Bytes,
         options: ReadOptions,
     ) -> Result<Bytes, KvReadError> {
-        self.refresh(shard, options).await?;
+        let left = self.refresh(shard, options).await?;
         if reads_value(&query) {
-            self.read(Some(shard), options.within, || self.local.revision(shard)).await?;
+            self.read(Some(shard), left, || self.local.revision(shard)).await?;
             return Ok(Box::pin(self.local.slow_query(shard, query, options.is_compared)).await?);
         }
         let answer = || {
@@ -364,7 +361,7 @@ impl Reads for Applied {
             let backend = &*self.backend;
             Ok(group_query::answer(self.local.shards.log_time(shard, backend)?, backend))
         };
-        self.read(Some(shard), options.within, answer).await
+        self.read(Some(shard), left, answer).await
     }
 
     async fn waiting_query(
@@ -376,7 +373,7 @@ impl Reads for Applied {
         if reads_value(&query.query) {
             return self.query(shard, query.query.clone(), options).await;
         }
-        self.refresh(shard, options).await?;
+        let left = self.refresh(shard, options).await?;
         let WaitingQuery { query, wait, sleep } = query;
         if !wait.is_zero() {
             match self.local.waiting_query(shard, query, sleep(*wait)).await {
@@ -384,7 +381,7 @@ impl Reads for Applied {
                 answer => return Ok(answer?),
             }
         }
-        self.read(Some(shard), options.within, || self.local.query(shard, query)).await
+        self.read(Some(shard), left, || self.local.query(shard, query)).await
     }
 
     async fn orgs(
@@ -404,8 +401,7 @@ impl Reads for Applied {
         max: usize,
         options: OrgReadOptions,
     ) -> Result<NamespacePage, KvReadError> {
-        let within = options.within;
-        self.refresh_all(options).await?;
+        let within = self.refresh_all(options).await?;
         self.read(None, within, || self.local.namespaces(org, after, max)).await
     }
 
@@ -415,8 +411,7 @@ impl Reads for Applied {
         scan: &Scan,
         options: OrgReadOptions,
     ) -> Result<OrgPage, KvReadError> {
-        let within = options.within;
-        self.refresh_all(options).await?;
+        let within = self.refresh_all(options).await?;
         self.read(None, within, || self.local.scan_org(org, scan)).await
     }
 }
@@ -434,8 +429,8 @@ impl Applied {
         shard: &ShardKey,
         options: ReadOptions,
     ) -> Result<(&Shards, Reading), KvReadError> {
-        self.refresh(shard, options).await?;
-        self.read(Some(shard), options.within, || self.local.revision(shard)).await?;
+        let left = self.refresh(shard, options).await?;
+        self.read(Some(shard), left, || self.local.revision(shard)).await?;
         let gate = Arc::clone(&self.local.shards.world_of(shard)?.read_gate);
         Ok((&self.local.shards, gate.read().await))
     }
@@ -448,6 +443,7 @@ impl Applied {
         within: Duration,
         read: impl Fn() -> Result<T, ReadError>,
     ) -> Result<T, KvReadError> {
+        let mut deadline = None;
         for _ in 0..CATCH_UPS_MAX {
             self.local.shards.occupancy().until_free(shard).await;
             match read() {
@@ -455,37 +451,38 @@ impl Applied {
                 result => return Ok(result?),
             }
             let level = Consistency::Linearizable;
+            let deadline = *deadline.get_or_insert_with(|| self.backend.now().checked_add(within));
             match shard {
                 Some(shard) => {
-                    self.backend.read_barrier(shard, level, within).await.map(drop)?
+                    self.backend.read_barrier(shard, level, self.left(deadline)).await.map(drop)?
                 }
-                None => {
-                    Box::pin(self.barrier_all(level, self.backend.now().checked_add(within)))
-                        .await?
-                }
+                None => Box::pin(self.barrier_all(level, deadline)).await?,
             }
         }
         Ok(read()?)
     }
 
-    /// Waits until the applied state is as fresh as `options` requires.
-    async fn refresh(&self, shard: &ShardKey, options: ReadOptions) -> Result<(), KvReadError> {
+    /// Waits until the applied state is as fresh as `options` requires. Returns the time left.
+    async fn refresh(
+        &self,
+        shard: &ShardKey,
+        options: ReadOptions,
+    ) -> Result<Duration, KvReadError> {
         let ReadOptions { consistency, at_least, within, .. } = options;
         self.cooperate(consistency).await;
-        // Most reads name no revision, and need neither the clock nor the shard's revision.
-        if at_least == 0 {
-            if consistency == Consistency::Local {
-                self.joined.check(&*self.backend, Some(shard))?;
-            } else {
-                self.backend.read_barrier(shard, consistency, within).await?;
-            }
-            return Ok(());
+        // Most local reads name no revision, and need neither the clock nor the shard's revision.
+        if at_least == 0 && consistency == Consistency::Local {
+            self.joined.check(&*self.backend, Some(shard))?;
+            return Ok(within);
         }
         let deadline = self.backend.now().checked_add(within);
         if consistency != Consistency::Local {
             self.backend.read_barrier(shard, consistency, within).await?;
         }
-        self.reach(shard, at_least, deadline).await
+        if at_least > 0 {
+            self.reach(shard, at_least, deadline).await?;
+        }
+        Ok(self.left(deadline))
     }
 
     /// Keeps a loop of local reads from starving the other tasks of its thread, as a barrier does.
@@ -511,7 +508,10 @@ impl Applied {
         let left = self.left(deadline);
         let backend = &self.backend;
         backend.read_barrier(shard, Consistency::Linearizable, left).await?;
-        if !self.read(Some(shard), left, || self.local.has_reached(shard, at_least)).await? {
+        if !self
+            .read(Some(shard), self.left(deadline), || self.local.has_reached(shard, at_least))
+            .await?
+        {
             let revision = self.local.revision(shard)?;
             return Err(KvReadError::NotReached { shard: shard.clone(), at_least, revision });
         }
@@ -519,7 +519,7 @@ impl Applied {
     }
 
     /// Like [`refresh`](Self::refresh), for all groups.
-    async fn refresh_all(&self, options: OrgReadOptions) -> Result<(), KvReadError> {
+    async fn refresh_all(&self, options: OrgReadOptions) -> Result<Duration, KvReadError> {
         let OrgReadOptions { consistency, at_least, within } = options;
         self.cooperate(consistency).await;
         let deadline = self.backend.now().checked_add(within);
@@ -532,7 +532,7 @@ impl Applied {
         if consistency == Consistency::Local {
             self.joined.check(&*self.backend, None)?;
         }
-        Ok(())
+        Ok(self.left(deadline))
     }
 
     /// Runs a barrier in each group, since an organisation's namespaces may be in any.

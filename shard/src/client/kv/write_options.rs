@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::client::kv::reads::DEFAULT_TIMEOUT;
+use quorate_replicator::limits::DEFAULT_TIMEOUT;
+
 use crate::kv::Condition;
 
 /// Options for a put.
@@ -14,7 +15,7 @@ pub struct PutOptions<'a> {
     /// A precondition. If it fails, the call returns
     /// [`KvError::CompareFailed`](crate::kv::KvError::CompareFailed).
     pub condition: Option<Condition<'a>>,
-    /// How long to wait for the decision. Defaults to two seconds.
+    /// How long to wait for the decision. Defaults to ten seconds.
     pub within: Duration,
 }
 
@@ -54,7 +55,7 @@ pub struct DeleteOptions<'a> {
     /// A precondition. If it fails, the call returns
     /// [`KvError::CompareFailed`](crate::kv::KvError::CompareFailed).
     pub condition: Option<Condition<'a>>,
-    /// How long to wait for the decision. Defaults to two seconds.
+    /// How long to wait for the decision. Defaults to ten seconds.
     pub within: Duration,
 }
 

@@ -10,7 +10,6 @@
 
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
 use quorate_replicator::Position;
 use serde_bytes::Bytes as ByteString;
 
@@ -75,14 +74,6 @@ impl Once<'_> {
 /// Returns the body of a repeat's answer, or `None` for any other answer.
 pub(crate) fn repeated(answer: &[u8]) -> Option<&[u8]> {
     answer.strip_prefix(&[VERSION, REPEATED])
-}
-
-/// Presents a repeat as refused, because it has changed nothing.
-pub(crate) fn for_subscriber(answer: &Bytes) -> Bytes {
-    match repeated(answer) {
-        Some(_) => envelope::encode_refusal(&refusal("the operation repeats an earlier one")),
-        None => answer.clone(),
-    }
 }
 
 fn refusal(detail: &str) -> Refusal {

@@ -70,7 +70,13 @@ async fn member_names_a_dropped_field_of_its_checkpoint_or_of_a_snapshot() {
     let mut cluster = before_edit::<Users<Renamed, Both, 2>>("raft", 3).await;
     sleep(MINUTE).await;
     restart(&mut cluster, FIRST).await;
-    cluster.node(FIRST).backend().transfer(crate::cluster::GROUP, FIRST, MINUTE).await.unwrap();
+    cluster
+        .node(FIRST)
+        .backend()
+        .admin()
+        .transfer(crate::cluster::GROUP, FIRST, MINUTE)
+        .await
+        .unwrap();
     let new = cluster.join().await.unwrap();
     add(cluster.node(FIRST), cluster.node(new)).await;
     assert_eq!(Vec::from_iter(cluster.nodes().map(drops_fields)), [true, false, false, true]);

@@ -145,7 +145,7 @@ impl<const V: u32> Rollout<V> {
         for node in 1..=3 {
             assert_eq!(self.bill(node).read(|it| (it.due, it.credit)).await.unwrap(), (due, 0));
         }
-        self.0.node(NodeId::new(1)).backend().compare_state(GROUP, MINUTE).await.unwrap();
+        self.0.node(NodeId::new(1)).backend().admin().compare_state(GROUP, MINUTE).await.unwrap();
     }
 }
 

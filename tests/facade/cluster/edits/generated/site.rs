@@ -103,7 +103,7 @@ impl Site {
         let change =
             MemberChange::Add { node: id, address: "memory:1".into(), role: MemberRole::Learner };
         let first = cluster.node(NodeId::new(1)).backend();
-        first.change_members(change, MINUTE).await.unwrap();
+        first.admin().change_members(change, MINUTE).await.unwrap();
         (id, self.until_ready(id).await)
     }
 

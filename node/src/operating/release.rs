@@ -1,0 +1,79 @@
+//! `quorate release`: lets the nodes forget frames that `Stateless` keeps for subscribers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use quorate::plugin::{Backend, BackendExt as _};
+use quorate::{Consistency, Cursor, Stateless};
+use serde_json::json;
+
+use crate::cli::Output;
+use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
+use crate::nodes::target::TargetSpec;
+use crate::nodes::within::Within;
+use crate::terminal::output::print_as;
+
+pub(crate) const RELEASE_HELP: &str = "\
+First save a copy of the handler's store at that cursor. A subscriber that is further behind, as \
+on a new node, must then start from the copy. A node that is short of space accepts this command.
+
+Examples:
+  quorate release 'after g0/1/42.0' --connect client/client.toml
+  quorate release --all --data-dir n1/data    the node is stopped, and has no peers";
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct ReleaseArgs {
+    /// The cursor of the saved copy, as in 'after g0/1/42.0, g1/1/7.3'
+    #[arg(value_name = "CURSOR")]
+    cursor: Option<Cursor>,
+    /// Release all frames that are accepted so far, even if a subscriber has not handled them
+    #[arg(long)]
+    all: bool,
+}
+
+pub(crate) async fn run(
+    spec: TargetSpec,
+    arguments: &ReleaseArgs,
+    within: Within,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let spec = match spec {
+        // The built-in store keeps no frames, so the directory is that of another program.
+        TargetSpec::Local(config, Machine::Shards(_)) => {
+            TargetSpec::Local(config, Machine::Custom(Arc::new(|| Box::new(Stateless))))
+        }
+        spec => spec,
+    };
+    let target = spec.open_any_existing().await?;
+    let result = release(&*target.backend(), arguments.cursor.clone(), within.time(), output).await;
+    target.close(result).await
+}
+
+async fn release(
+    backend: &dyn Backend,
+    cursor: Option<Cursor>,
+    within: Duration,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let cursor = match cursor {
+        Some(cursor) => cursor,
+        None => applied(backend, within).await?,
+    };
+    backend.admin().release(&cursor, within).await.map_err(Failure::service)?;
+    let as_json = || json!({ "cursor": cursor.to_string() });
+    print_as(output, as_json, || format!("released; subscribers can resume {cursor}"))?;
+    Ok(Exit::Done)
+}
+
+/// Returns the cursor after all frames that were accepted before this call.
+async fn applied(backend: &dyn Backend, within: Duration) -> Result<Cursor, Failure> {
+    let mut positions = Vec::new();
+    for shard in backend.shard_of_each_active_group() {
+        let barrier = backend.read_barrier(&shard, Consistency::Linearizable, within);
+        positions.push(barrier.await.map_err(Failure::service)?);
+    }
+    Ok(Cursor::after(positions))
+}

@@ -1,0 +1,113 @@
+//! Tells from its reply whether the store has applied an operation.
+
+use quorate_replicator::{ErrorKind, Frame, Reply};
+
+use crate::Refusal;
+use crate::access::wire::operation_of;
+use crate::envelope::{self, REPEATED, VERSION};
+use crate::kv::{kind, reply};
+
+/// What the built-in store has done with the operation of an accepted frame.
+///
+/// The proposer derives its decision from this, and the machine its
+/// [void marks](quorate_replicator::Outcomes::void). The two therefore agree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// The operation has run. This includes a delete of a missing key, and a type's own error.
+    Applied,
+    /// The operation has run earlier, under the same idempotency key.
+    Repeated,
+    /// The store has refused the operation.
+    Refused(Refusal),
+    /// The condition of a put or delete did not hold, or that of a transaction without `otherwise`.
+    CompareFailed,
+    /// The store may have refused the operation, and its reply is no longer retained.
+    Unknown,
+}
+
+impl Outcome {
+    /// Classifies the reply to a frame.
+    pub fn of(frame: &Frame, reply: &Reply) -> Self {
+        match (reply, operation_of(&frame.payload)) {
+            (Reply::Known(answer), _) => Self::of_answer(&frame.payload, answer),
+            (Reply::Forgotten, [] | [VERSION, ..]) => Self::Unknown,
+            // Only a machine that wraps the store admits other payloads, and answers them itself.
+            (Reply::Forgotten, _) => Self::Applied,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn of_answer(payload: &[u8], answer: &[u8]) -> Self {
+        if answer.starts_with(&[VERSION, REPEATED]) {
+            return Self::Repeated;
+        }
+        let is_of_keys = || {
+            envelope::open_op(operation_of(payload)).is_ok_and(|(it, _)| kind::ALL.contains(&it))
+        };
+        match envelope::open_answer(answer) {
+            Ok(Err(refusal)) => Self::Refused(refusal),
+            Ok(Ok(body)) if reply::is_failed_compare(body) && is_of_keys() => Self::CompareFailed,
+            Ok(Ok(_)) | Err(_) => Self::Applied,
+        }
+    }
+
+    /// Returns the result of [`Backend::refusal`](quorate_replicator::Backend::refusal).
+    pub fn refusal(self) -> Option<(ErrorKind, String)> {
+        match self {
+            Self::Applied | Self::Repeated => None,
+            Self::Refused(refusal) => Some((refusal.kind(), refusal.to_string())),
+            Self::CompareFailed => {
+                Some((ErrorKind::Conflict, "condition does not hold; read the key again".into()))
+            }
+            Self::Unknown => Some((ErrorKind::ReplyLost, "the reply is no longer retained".into())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quorate_replicator::{FrameId, SessionId, ShardKey};
+
+    use super::*;
+    use crate::kv::Op;
+    use crate::kv::reply::EncodedResult;
+
+    fn outcome(payload: &Bytes, write: impl FnOnce(&mut Vec<u8>)) -> Outcome {
+        let mut answer = Vec::new();
+        envelope::begin_answer(&mut answer);
+        write(&mut answer);
+        Outcome::of_answer(payload, &answer)
+    }
+
+    #[test]
+    fn failed_transaction_is_applied_if_it_has_run_steps() {
+        let payload = envelope::encode_op(kind::TRANSACTION, &());
+        let of = |succeeded, results: &[EncodedResult<'_>]| {
+            outcome(&payload, |answer| reply::write_transaction(answer, 7, succeeded, results))
+        };
+        assert_eq!(of(false, &[]), Outcome::CompareFailed);
+        assert_eq!(of(true, &[]), Outcome::Applied);
+        // This value ends like the reply of a failed transaction without steps.
+        assert_eq!(of(false, &[EncodedResult::got(b"k", 1, 1, b"\xc2\x90")]), Outcome::Applied);
+    }
+
+    #[test]
+    fn reply_of_another_service_is_no_failed_compare() {
+        let failed = |answer: &mut Vec<u8>| reply::write_compare_failed(answer, 7, 3);
+        assert_eq!(outcome(&Op::put(b"k", b"").encode(), failed), Outcome::CompareFailed);
+        assert_eq!(outcome(&envelope::encode_op(200, &()), failed), Outcome::Applied);
+    }
+
+    #[test]
+    fn forgotten_reply_of_the_store_is_unknown() {
+        let id = FrameId { session: SessionId::new([7; 16]), serial: 1 };
+        let of = |payload: Bytes| {
+            let frame = Frame::new(id, ShardKey::new("acme", "users").unwrap(), payload);
+            Outcome::of(&frame, &Reply::Forgotten)
+        };
+        assert_eq!(of(Op::delete(b"k").encode()), Outcome::Unknown);
+        assert_eq!(of("for a wrapper".into()), Outcome::Applied);
+    }
+}

@@ -1,0 +1,162 @@
+//! The [`Replicator`] of a node, which keeps the node running.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use quorate_lock::Locks;
+use quorate_replicator::{
+    Admin, Backend, Clock, CloseError, Consistency, Cursor, Decision, Durability, GroupStatus,
+    Handler, Health, Position, Proposal, ReadError, Replicator, Scope, Session, SessionError,
+    ShardKey, Status, SubscribeError, Subscription, Transport,
+};
+use quorate_shard::Kv;
+use quorate_state::{Activator, database};
+
+#[cfg(feature = "quic")]
+use crate::NodeError;
+use crate::close::{self, CloseReport, LastCheckpoint};
+use crate::cold::Cooler;
+use crate::dropped_nodes::Directory;
+use crate::problems::Problems;
+use crate::revocations::Revocations;
+use crate::tasks::Tasks;
+
+/// The parts that a node shares with the holders of its replicator.
+pub(super) struct Shared {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) transport: Option<Arc<dyn Transport>>,
+    pub(super) clock: Arc<dyn Clock>,
+    /// Numbers the proposals.
+    pub(super) session: Session,
+    /// The locks to close with the node; `None` with a custom state machine.
+    pub(super) locks: Option<Locks>,
+    pub(super) cooler: Option<Cooler>,
+    /// `None` without replicated types or a database.
+    pub(super) activator: Option<Activator>,
+    /// `None` unless the state machine has a database.
+    pub(super) database: Option<Arc<database::Link>>,
+    /// The client of the store that a custom machine wraps, or that guards its database.
+    pub(super) guards: Option<Kv>,
+    pub(super) problems: Arc<Problems>,
+    pub(super) revocations: Arc<Revocations>,
+    pub(super) tasks: Tasks,
+    pub(super) operators: Vec<String>,
+    pub(super) directory: Directory,
+    #[cfg(feature = "quic")]
+    pub(super) life: Arc<crate::life::Life>,
+    /// `None` unless the node has a cluster's secret.
+    #[cfg(all(feature = "raft", feature = "quic"))]
+    pub(super) renewer: Option<Arc<crate::forming::Renewer>>,
+    #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
+    pub(super) access_staleness_max: Duration,
+}
+
+impl Shared {
+    pub(super) async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
+        let Self { backend, transport, locks, clock, cooler, activator, .. } = self;
+        activator.iter().for_each(Activator::stop);
+        let last_checkpoint = activator.as_ref().and_then(|_| {
+            let status = backend.status();
+            match status.groups.iter().all(is_alone) {
+                _ if status.durability != Durability::Disk => None,
+                true => Some(LastCheckpoint::Required),
+                false => self.database.is_none().then_some(LastCheckpoint::WithQuorum),
+            }
+        });
+        let report = close::close(
+            &**backend,
+            transport.as_deref(),
+            locks.as_ref(),
+            &**clock,
+            last_checkpoint,
+        )
+        .await;
+        self.tasks.stop();
+        self.directory.released();
+        if let Some(cooler) = cooler {
+            cooler.stop();
+        }
+        report
+    }
+
+    #[cfg(feature = "quic")]
+    pub(super) fn network(&self) -> Result<Arc<crate::network::Network>, NodeError> {
+        self.transport.as_ref().and_then(crate::network::transport).ok_or_else(|| {
+            NodeError::Transport {
+                kind: "quic".into(),
+                problem: "not enabled on this node; set transport.kind = \"quic\", or \"tcp\""
+                    .into(),
+            }
+        })
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Replicator for Shared {
+    async fn propose(&self, proposal: &Proposal) -> Result<Decision, SessionError> {
+        self.session.decide_proposal(proposal).await
+    }
+
+    async fn subscribe(
+        &self,
+        scope: Scope,
+        from: Cursor,
+        handler: Arc<dyn Handler>,
+    ) -> Result<Subscription, SubscribeError> {
+        self.backend.subscribe(scope, from, handler).await
+    }
+
+    async fn read_barrier(
+        &self,
+        namespace: &ShardKey,
+        level: Consistency,
+        within: Duration,
+    ) -> Result<Position, ReadError> {
+        self.backend.read_barrier(namespace, level, within).await
+    }
+
+    fn status(&self) -> Status {
+        let mut status = self.backend.status();
+        status.has_operators = Some(!self.operators.is_empty());
+        status.problems = self.problems.find(&status);
+        #[cfg(feature = "quic")]
+        {
+            status.health = self.life.cycle.health(status.health);
+        }
+        if let Some(cause) = self.problems.reports.fault.get() {
+            status.health = Health::Faulted { cause: cause.clone() };
+        }
+        status
+    }
+
+    async fn close(&self) -> Result<(), CloseError> {
+        self.close_with_report().await.map(drop)
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self.backend.admin()
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        // Break the reference cycle between client service, backend and transport.
+        #[cfg(feature = "quic")]
+        if let Ok(network) = self.network() {
+            network.refuse_clients();
+        }
+    }
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("backend", &self.backend).finish_non_exhaustive()
+    }
+}
+
+pub(super) const fn is_alone(group: &GroupStatus) -> bool {
+    group.members.len() + group.learners.len() == 1
+}
