@@ -5,6 +5,7 @@ mod backups;
 mod cancelled;
 mod close;
 mod conformance;
+mod default_timeout;
 #[cfg(feature = "local")]
 mod edits;
 mod effects;
@@ -19,6 +20,8 @@ mod misdelivery;
 mod mistakes;
 #[cfg(feature = "watch")]
 mod moves;
+#[cfg(feature = "local")]
+mod outcomes;
 mod paused_time;
 #[cfg(feature = "local")]
 mod propose_all;
@@ -47,6 +50,17 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 fn shard() -> ShardKey {
     ShardKey::new("acme", "jobs").unwrap()
+}
+
+/// Returns the driver, the size and the seed of each run of a generated test, and prints them.
+#[cfg(feature = "local")]
+pub(crate) fn runs() -> impl Iterator<Item = (&'static str, u64, u64)> {
+    const DRIVERS: [(&str, u64); 3] = [("local", 1), ("raft", 3), ("quorum", 4)];
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let (first, count) = (number("QUORATE_TEST_FIRST_SEED", 0), number("QUORATE_TEST_SEEDS", 3));
+    let runs =
+        (first..first + count).flat_map(|seed| DRIVERS.map(|(driver, size)| (driver, size, seed)));
+    runs.inspect(|(driver, _, seed)| println!("{driver}, seed {seed}"))
 }
 
 /// Describes a Raft node in memory, for a test that must own it. It does not wait for the other

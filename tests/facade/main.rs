@@ -1,5 +1,14 @@
 //! Integration tests of the `quorate` crate.
 
+#[cfg(all(
+    feature = "audit",
+    feature = "local",
+    feature = "quic",
+    feature = "quorum",
+    feature = "raft",
+    feature = "testing"
+))]
+mod admin_rights;
 #[cfg(all(feature = "audit", feature = "quorum"))]
 mod audit;
 #[cfg(all(feature = "local", feature = "testing", feature = "watch"))]
@@ -28,6 +37,8 @@ mod quic;
 mod recovery;
 mod rehearse;
 mod replicated_text;
+#[cfg(all(feature = "audit", feature = "local", feature = "quic", feature = "quorum"))]
+mod replicator;
 mod runtime;
 mod services;
 mod sessions;

@@ -152,7 +152,8 @@ impl History {
 
 async fn propose(node: &Node<()>, batches: &[&[&str]]) -> Vec<Position> {
     let (session, shard) = (SessionId::random().unwrap(), ShardKey::new("bank", "ann").unwrap());
-    let _ = node.backend().propose(Frame::open_session(session, shard.clone()), WITHIN).await.unwrap();
+    let _ =
+        node.backend().propose(Frame::open_session(session, shard.clone()), WITHIN).await.unwrap();
     let (mut serials, mut positions) = (1.., Vec::new());
     for amounts in batches {
         let frames = amounts.iter().zip(&mut serials).map(|(amount, serial)| {

@@ -21,22 +21,22 @@ fn shard() -> ShardKey {
 }
 
 /// Writes a new key to `path`.
-fn keygen(path: &Path) -> SigningKey {
+pub(crate) fn keygen(path: &Path) -> SigningKey {
     let key = SigningKey::generate(Scheme::Ed25519).unwrap();
     fs::write(path, key.to_text()).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
     key
 }
 
-struct Cluster {
+pub(crate) struct Cluster {
     dir: PathBuf,
     authority: Authority,
     config: Config,
-    node: Node,
+    pub(crate) node: Node,
 }
 
 impl Cluster {
-    async fn open(dir: &Path) -> Self {
+    pub(crate) async fn open(dir: &Path) -> Self {
         let authority = Authority::create("test", Validity::days(1)).unwrap();
         authority.save(&dir.join("ca.pem"), &dir.join("ca.key")).unwrap();
         let issued = authority.issue(&Subject::node(CLUSTER, NodeId::new(1)), Validity::days(1));
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Connects with a TLS certificate for `principal`, and the signing key in the file `key`.
-    async fn client(&self, principal: &str, key: Option<&str>) -> Client {
+    pub(crate) async fn client(&self, principal: &str, key: Option<&str>) -> Client {
         let subject = Subject::client(CLUSTER, principal).unwrap();
         let issued = self.authority.issue(&subject, Validity::days(1)).unwrap();
         let mut config = ClientConfig::default();

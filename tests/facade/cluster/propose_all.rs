@@ -13,7 +13,7 @@ use quorate::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{MINUTE, id, shard};
+use super::{MINUTE, id, runs, shard};
 
 const DRIVERS: [(&str, u64); 3] = [("local", 1), ("raft", 3), ("quorum", 4)];
 const MS: Duration = Duration::from_millis(1);
@@ -91,9 +91,7 @@ fn builder(driver: &str, size: u64) -> ClusterBuilder {
 
 #[tokio::test(start_paused = true)]
 async fn frames_are_applied_once_and_in_order_while_leaders_fail() {
-    let seeds = std::env::var("QUORATE_TEST_SEEDS").map_or(3, |it| it.parse().unwrap());
-    for (seed, (driver, size)) in (0..seeds).flat_map(|it| DRIVERS.map(|driver| (it, driver))) {
-        println!("{driver}, seed {seed}");
+    for (driver, size, seed) in runs() {
         let (mut random, groups) = (fastrand::Rng::with_seed(seed), 1 + seed as u32 % 3);
         let builder = builder(driver, size).configure(move |it| it.shard.groups = groups);
         let mut cluster = builder.seed(seed).start().await.unwrap();
