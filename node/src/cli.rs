@@ -19,7 +19,7 @@ use crate::mistakes::arguments::{COMPARE_HELP, REPAIR_HELP, RepairArgs, SKIP_HEL
 use crate::nodes::address::NodeAt;
 use crate::operating::access::arguments::{ACCESS_HELP, AccessCommand};
 use crate::operating::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
-use crate::operating::release::{RELEASE_HELP, ReleaseArgs};
+use crate::operating::release_args::{RELEASE_HELP, ReleaseArgs};
 use crate::running::etcd_args::{EtcdGatewayArgs, EtcdImportArgs};
 use crate::running::serve_args::ServeArgs;
 use crate::setup::arguments::{

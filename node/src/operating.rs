@@ -5,8 +5,9 @@ mod any_json;
 pub(crate) mod member;
 pub(crate) mod namespace;
 pub(crate) mod namespace_args;
-#[allow(clippy::print_stdout, reason = "`--watch` clears the screen")]
 pub(crate) mod release;
+pub(crate) mod release_args;
 pub(crate) mod split;
+#[allow(clippy::print_stdout, reason = "`--watch` clears the screen")]
 pub(crate) mod status;
 pub(crate) mod types;

@@ -120,8 +120,8 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 }
 
 impl dyn Replicator {
-    /// Returns the replicator of a backend, for the tests of a driver. Closing the replicator closes
-    /// the backend.
+    /// Returns the replicator of a backend, for the tests of a driver. Closing the replicator
+    /// closes the backend.
     ///
     /// # Errors
     ///

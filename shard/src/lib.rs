@@ -146,7 +146,6 @@ mod extension;
 mod group;
 mod legacy;
 mod machine;
-mod outcome;
 mod rows;
 mod shards;
 mod store;
@@ -164,7 +163,7 @@ pub use limits::Limits;
 pub use machine::ShardMachine;
 #[doc(hidden)]
 pub use machine::guards::Guards;
-pub use outcome::Outcome;
+pub use machine::outcome::Outcome;
 pub use rows::row::RowView;
 pub use rows::table::Table;
 pub use shards::Shards;

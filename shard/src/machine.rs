@@ -1,6 +1,7 @@
 //! The state machine: frames in, answers out.
 
 pub(crate) mod guards;
+pub(crate) mod outcome;
 pub(crate) mod prefetch;
 mod repack;
 pub(crate) mod restore;
@@ -37,13 +38,13 @@ use crate::group::fork;
 use crate::group::removal::{Removal, is_removal};
 use crate::group::world::World;
 use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX, Limits};
+use crate::machine::outcome::Outcome;
 use crate::machine::prefetch::{prefetch, prefetch_runs};
 use crate::machine::restore::{Restored, restore};
 use crate::machine::router::ShardRouter;
 use crate::machine::torn::{Settlement, settlements};
 use crate::moves::action::is_move;
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
-use crate::outcome::Outcome;
 use crate::rows::PREFETCH_KEYS;
 use crate::rows::table::VALUE_TABLE;
 use crate::state::apply::TypeOperation;

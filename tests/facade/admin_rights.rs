@@ -12,16 +12,19 @@ use crate::signed_access;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Grants any rights but `admin` on all namespaces.
-async fn grant_lesser_rights(access: &Access, random: &mut Rng) {
+/// Grants any rights but `admin` on all namespaces. Returns the patterns of the new rules.
+async fn grant_lesser_rights(access: &Access, random: &mut Rng) -> Vec<&'static str> {
+    let mut granted = Vec::new();
     for namespaces in ["*", "acme/*", "quorate/*", "acme/orders"] {
         let is_lesser = |right: &Right| *right != Right::Admin || namespaces != "*";
         let rights = Right::ALL.into_iter().filter(|it| is_lesser(it) && random.bool());
         let rights = Vec::from_iter(rights);
         if !rights.is_empty() {
             access.grant("ann", namespaces.parse().unwrap(), &rights, MINUTE).await.unwrap();
+            granted.push(namespaces);
         }
     }
+    granted
 }
 
 /// Checks whether each request that needs `admin` is denied.
@@ -80,9 +83,9 @@ async fn lesser_rights_allow_no_admin_request_under_quorum() {
     access.grant("alice", Pattern::all(), &[Right::Admin], MINUTE).await.unwrap();
     let ann = cluster.node.authorizer("ann").kv().unwrap();
     for (_, _, seed) in runs().filter(|(driver, ..)| *driver == "quorum") {
-        grant_lesser_rights(&access, &mut Rng::with_seed(seed)).await;
+        let granted = grant_lesser_rights(&access, &mut Rng::with_seed(seed)).await;
         assert_denials(ann.session().backend().admin(), true).await;
-        for namespaces in ["*", "acme/*", "quorate/*", "acme/orders"] {
+        for namespaces in granted {
             access.revoke("ann", namespaces.parse().unwrap(), &Right::ALL, MINUTE).await.unwrap();
         }
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
 use quorate::plugin::{Backend, BackendExt as _};
 use quorate::{Consistency, Cursor, Stateless};
 use serde_json::json;
@@ -13,26 +12,8 @@ use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
+use crate::operating::release_args::ReleaseArgs;
 use crate::terminal::output::print_as;
-
-pub(crate) const RELEASE_HELP: &str = "\
-First save a copy of the handler's store at that cursor. A subscriber that is further behind, as \
-on a new node, must then start from the copy. A node that is short of space accepts this command.
-
-Examples:
-  quorate release 'after g0/1/42.0' --connect client/client.toml
-  quorate release --all --data-dir n1/data    the node is stopped, and has no peers";
-
-#[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
-pub(crate) struct ReleaseArgs {
-    /// The cursor of the saved copy, as in 'after g0/1/42.0, g1/1/7.3'
-    #[arg(value_name = "CURSOR")]
-    cursor: Option<Cursor>,
-    /// Release all frames that are accepted so far, even if a subscriber has not handled them
-    #[arg(long)]
-    all: bool,
-}
 
 pub(crate) async fn run(
     spec: TargetSpec,

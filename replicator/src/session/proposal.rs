@@ -15,8 +15,9 @@ use crate::{Decision, ShardKey};
 /// applies it at most once, however often the program passes it. Two proposals with equal payloads
 /// are both applied.
 ///
-/// The cluster remembers a decision for ten minutes after the last call of the replicator that first
-/// got the proposal; [`Session`] has the details. A later repeat fails, and applies nothing.
+/// The cluster remembers a decision for ten minutes after the last call of the replicator that
+/// first got the proposal; [`Session`] has the details. A later repeat fails, and applies
+/// nothing.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is proposed"]
 pub struct Proposal {

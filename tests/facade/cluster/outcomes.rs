@@ -192,7 +192,7 @@ async fn repeated_proposal_has_one_decision_across_nodes_and_moves() {
             .into_result()
             .unwrap();
         let recorder = Recorder::start(first).await;
-        // Two proposals compete for each key. A second application of the winner would be a conflict.
+        // Two proposals compete for each key. A second application of the winner would conflict.
         let proposals = Vec::from_iter((0..12_u8).map(|number| {
             let (key, value, condition) = (&[number / 2], &[number], Some(Condition::Missing));
             Proposal::new(&shard(), Op::Put { key, value, ttl_ms: None, condition }.encode())

@@ -15,7 +15,7 @@ use quorate::events::{Append, Appended, GroupOptions, Place};
 use quorate::kv::{DeleteOptions, PutOptions, ReadOptions};
 use quorate::lock::LockOptions;
 use quorate::{
-    Config, GroupId, MemberChange, Node, NodeBuilder, NodeId, ReplicatorExt as _, ShardKey,
+    Config, GroupId, MemberChange, Node, NodeBuilder, NodeId, plugin::BackendExt as _, ShardKey,
 };
 use quorate_conformance::until;
 use quorate_transport_memory::MemoryHub;
@@ -54,7 +54,7 @@ async fn write(dir: &Path, driver: &str, count: u64) -> Result<()> {
         let change = MemberChange::SetData { node: NodeId::new(2), data: "zone b".into() };
         nodes[0].replicator().change_members(change, WITHIN).await?;
     }
-    for shard in nodes[0].replicator().shard_of_each_group() {
+    for shard in nodes[0].backend().shard_of_each_group() {
         // A checkpoint follows a write.
         let end = nodes[0]
             .kv()
@@ -124,8 +124,8 @@ async fn close(nodes: Vec<Node>) -> Result<()> {
 
 /// Writes until each group has protocol version 3.
 async fn raise_protocol(node: &Node) -> Result<()> {
-    for shard in node.replicator().shard_of_each_group() {
-        let group = node.replicator().group(&shard).number() as usize;
+    for shard in node.backend().shard_of_each_group() {
+        let group = node.backend().group(&shard).number() as usize;
         while node.status().groups[group].protocol < Some(3) {
             node.kv().put(&shard, b"key", b"", PutOptions::default().within(WITHIN)).await?;
         }
@@ -156,7 +156,7 @@ async fn fill(node: &Node, namespace: &str) -> Result<()> {
     }
     let _ = node.event_store().delete(&shard, "deleted", None).await?;
     node.event_store().join(&shard, "mail", GroupOptions::default()).await?.leave().await?;
-    let other = GroupId::new(1 - node.replicator().group(&shard).number());
+    let other = GroupId::new(1 - node.backend().group(&shard).number());
     node.moves().move_to(&shard, other, WITHIN).await?;
     // Validators without signed frames refuse rules.
     if node.status().driver != "quorum" {

@@ -122,8 +122,8 @@ async fn fill(node: &Node, namespace: &str) -> Result<()> {
     let appended = node.event_store().append(&shard, "account", Some(0), &events).await?;
     assert!(matches!(appended, Appended::Done { .. }));
     let once = repeated_frame(namespace)?;
-    node.replicator().propose(Frame::open_session(once.id.session, shard), WITHIN).await?;
-    node.replicator().propose(once, WITHIN).await?;
+    node.backend().propose(Frame::open_session(once.id.session, shard), WITHIN).await?.into_result()?;
+    node.backend().propose(once, WITHIN).await?.into_result()?;
     Ok(())
 }
 
@@ -138,7 +138,7 @@ async fn describe(node: &Node) -> Result<String> {
     let mut lines = Vec::new();
     for namespace in NAMESPACES {
         let shard = ShardKey::new("acme", namespace)?;
-        let repeated = node.replicator().propose(repeated_frame(namespace)?, WITHIN).await?;
+        let repeated = node.backend().propose(repeated_frame(namespace)?, WITHIN).await?;
         let Decision::Accept(commit) = repeated else { return Err(format!("{repeated:?}").into()) };
         lines.push(format!("{namespace}: first applied at {}", commit.position));
         for key in ["changed", "expiring", "deleted", "once"] {

@@ -400,7 +400,7 @@ impl Backend for Node {
             let good: Vec<_> =
                 frames.iter().take_while(|frame| self.shared.check(frame).is_ok()).collect();
             for frame in good.into_iter().filter(|_| !whole) {
-                self.shared.decide(frame.clone())?;
+                let _ = self.shared.decide(frame.clone())?;
             }
         }
         frames.iter().try_for_each(|frame| self.shared.check(frame))?;

@@ -22,7 +22,7 @@ use crate::access::principal::{self, ROOT};
 use crate::access::right::Right;
 use crate::access::wire::{Attributed, is_change, operation_of};
 use crate::envelope::denial::Denial;
-use crate::outcome::Outcome;
+use crate::machine::outcome::Outcome;
 
 /// The future of [`Backend::propose`].
 type Proposing<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;

@@ -1,0 +1,23 @@
+//! The arguments and the help text of `release`.
+
+use clap::Args;
+use quorate::Cursor;
+
+pub(crate) const RELEASE_HELP: &str = "\
+First save a copy of the handler's store at that cursor. A subscriber that is further behind, as \
+on a new node, must then start from the copy. A node that is short of space accepts this command.
+
+Examples:
+  quorate release 'after g0/1/42.0' --connect client/client.toml
+  quorate release --all --data-dir n1/data    the node is stopped, and has no peers";
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct ReleaseArgs {
+    /// The cursor of the saved copy, as in 'after g0/1/42.0, g1/1/7.3'
+    #[arg(value_name = "CURSOR")]
+    pub(crate) cursor: Option<Cursor>,
+    /// Release all frames that are accepted so far, even if a subscriber has not handled them
+    #[arg(long)]
+    all: bool,
+}
