@@ -169,6 +169,7 @@ mod found_cluster;
 mod leadership;
 #[cfg(feature = "quic")]
 mod life;
+mod kept_frames;
 mod measurement;
 #[cfg(feature = "quic")]
 mod network;

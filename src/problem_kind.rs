@@ -93,6 +93,10 @@ pub enum ProblemKind {
     OpenFilesExhausted,
     /// Writing the log takes longer than `log.stall_timeout`.
     DiskSlow,
+    /// The frames that [`Stateless`](crate::Stateless) keeps take much space, or fill the node.
+    FramesUnreleased,
+    /// The protocol version of the cluster keeps [`Stateless`](crate::Stateless) from keeping frames.
+    FramesNotKept,
 }
 
 impl ProblemKind {
@@ -141,6 +145,8 @@ impl ProblemKind {
         Self::ShrinkFailing,
         Self::OpenFilesExhausted,
         Self::DiskSlow,
+        Self::FramesUnreleased,
+        Self::FramesNotKept,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -189,6 +195,8 @@ impl ProblemKind {
             Self::ShrinkFailing => "shrink_failing",
             Self::OpenFilesExhausted => "open_files_exhausted",
             Self::DiskSlow => "disk_slow",
+            Self::FramesUnreleased => "frames_unreleased",
+            Self::FramesNotKept => "frames_not_kept",
         }
     }
 
@@ -372,6 +380,15 @@ impl ProblemKind {
             Self::DiskSlow => {
                 "Check the disk, and what else uses it. If all nodes are slow, look for shared \
                  storage, a backup, or a snapshot of the volumes."
+            }
+            Self::FramesUnreleased => {
+                "A full node refuses writes. Save a copy of the handler's store where new nodes \
+                 can get it, and release its cursor with `release` in the program, or with \
+                 `quorate release`."
+            }
+            Self::FramesNotKept => {
+                "A handler that lags can lose frames. Upgrade all nodes, start those that are \
+                 down, and unset `node.protocol_max`."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

@@ -16,7 +16,7 @@ use quorate_replicator::limits::SESSIONS_MAX;
 use quorate_replicator::{Backend, BackupMetrics, Metrics, Problem, Status, Transport, Voting};
 use quorate_shard::{Shards, StateLimit};
 
-use crate::disk_shortage;
+use crate::{disk_shortage, kept_frames};
 use crate::measurement::Sources;
 use crate::problem_kind::ProblemKind;
 
@@ -115,6 +115,8 @@ impl Problems {
             }),
             sessions(status),
             disk_shortage::describe(status, &metrics).map(|it| (ProblemKind::DiskSpaceLow, it)),
+            kept_frames::unreleased(status, &metrics).map(|it| (ProblemKind::FramesUnreleased, it)),
+            kept_frames::not_kept(&metrics).map(|it| (ProblemKind::FramesNotKept, it)),
             metrics.slow_disk.clone().map(|it| (ProblemKind::DiskSlow, it)),
             open_files(),
             metrics

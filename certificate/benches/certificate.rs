@@ -76,7 +76,7 @@ fn batch(count: u64) -> Bytes {
         .collect();
     let witness = HistoryHash { index: 1, history: [9; 32] };
     let head = BatchHead { log_time: LogTime::from_ms(1), witness };
-    BatchEncoder::default().encode(ProtocolVersion::NEWEST, &head, None, frames.iter())
+    BatchEncoder::default().encode(ProtocolVersion::newest_for(false), &head, None, frames.iter())
 }
 
 fn bodies(criterion: &mut Criterion) {

@@ -261,6 +261,22 @@ groups:
           summary: "A handler in {{ $labels.job }} gets no more frames."
           description: "`quorate status` names the nodes, and their logs the cause."
 
+      - alert: QuorateFramesUnreleased
+        expr: max by (job) (quorate_problem{kind="frames_unreleased"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The frames that {{ $labels.job }} keeps are filling its nodes."
+          description: "Save a copy of the handler's store, and run `quorate release` with its cursor."
+
+      - alert: QuorateFramesNotKept
+        expr: max by (job) (quorate_problem{kind="frames_not_kept"}) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "A lagging handler in {{ $labels.job }} can lose frames."
+          description: "Upgrade all nodes, and unset `node.protocol_max`."
+
       - alert: QuorateJoinFailing
         expr: max by (job) (quorate_problem{kind="join_failing"}) == 1
         for: 5m

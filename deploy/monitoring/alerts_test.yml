@@ -317,6 +317,10 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="subscription_failed"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="frames_unreleased"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="frames_not_kept"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="join_failing"}'
         values: 1x120
     promql_expr_test:
@@ -332,6 +336,8 @@ tests:
           - { labels: '{alertname="QuorateScrubFailing"}', value: 1 }
           - { labels: '{alertname="QuorateEtcdTaskFailing"}', value: 1 }
           - { labels: '{alertname="QuorateSubscriptionFailed"}', value: 1 }
+          - { labels: '{alertname="QuorateFramesUnreleased"}', value: 1 }
+          - { labels: '{alertname="QuorateFramesNotKept"}', value: 1 }
           - { labels: '{alertname="QuorateJoinFailing"}', value: 1 }
 
   - name: a full disk

@@ -62,7 +62,7 @@ use crate::peers::request_tag::RequestTag;
 use crate::state::apply::{Applied, ApplyError, apply};
 use crate::state::{GroupState, StateCheckpoint};
 use crate::status::Status;
-use crate::subscriptions::Subscriptions;
+use crate::subscriptions::{Retained, Subscriptions};
 use crate::subscriptions::output::SubscriptionEndReason;
 use crate::time::deadline::sooner;
 use crate::time::group_clock::GroupClock;
@@ -195,11 +195,9 @@ impl<C: Responders> HostCore<C> {
             }
         }
         if !self.subscriptions.is_empty() && self.log.is_readable() {
-            self.subscriptions.serve(
-                self.state.position(),
-                &mut effects.chunks,
-                &mut effects.fetches,
-            );
+            let checkpoint = self.checkpoints.on_disk();
+            let retained = Retained { state: &self.state, log: &self.log, checkpoint };
+            self.subscriptions.serve(&retained, &mut effects.chunks, &mut effects.fetches);
         }
         let discarded = self.log.take_discarded().filter(|it| !self.engine.has_install(*it));
         effects.discard = discarded.or(effects.discard);

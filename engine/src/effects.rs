@@ -11,6 +11,7 @@ use crate::calls::responders::{Answer, Responders};
 use crate::checkpoints::checkpoint_job::CheckpointJob;
 use crate::integrity::Note;
 use crate::job::MachineJob;
+use crate::kept::reader::{KeptRead, KeptReadError};
 use crate::peers::peer_set::MemberList;
 use crate::peers::sent::Sent;
 use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
@@ -86,7 +87,7 @@ impl<C: Responders> Default for Effects<C> {
     }
 }
 
-/// A request to read the log.
+/// A request to read the log, or the frames in the checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetch {
     /// The consumer of the entries.
@@ -104,6 +105,9 @@ pub enum FetchFor {
     Engine(u64),
     /// A subscriber that lags behind the batches cached in memory.
     Subscription(SubscriptionId),
+    /// A subscriber that lags behind the log. It has the frames up to this slot of the first index
+    /// in the range. Answer with [`Fetch::read_kept`].
+    Kept(SubscriptionId, u32),
 }
 
 /// The result of a log read.
@@ -113,4 +117,6 @@ pub enum Fetched {
     Entries(Vec<(quorate_storage::Entry, Bytes)>),
     /// The start of the range was trimmed. Carries the first index of the log.
     Trimmed(Index),
+    /// The result of [`Fetch::read_kept`].
+    Kept(Result<KeptRead, KeptReadError>),
 }

@@ -1,6 +1,6 @@
-//! The rules of the protocol versions before 6, as functions of the version.
+//! The rules of the protocol versions before the newest, as functions of the version.
 //!
-//! This node proposes no such batch, but it replays them from logs and backups, and follows an
+//! This node proposes no batch below version 6, but replays them from logs and backups, and follows an
 //! older proposer until the group rises. Hashes depend on these rules, so they must not change.
 
 use quorate_driver_api::ProtocolVersion;
@@ -54,4 +54,10 @@ pub(crate) fn lacks_database_checksum(protocol: ProtocolVersion) -> bool {
 #[inline]
 pub(crate) fn has_long_signed_opens(protocol: ProtocolVersion) -> bool {
     protocol < ProtocolVersion::V6
+}
+
+/// Checkpoints have no frames, and a release is an ordinary frame.
+#[inline]
+pub(crate) fn lacks_kept_frames(protocol: ProtocolVersion) -> bool {
+    protocol < ProtocolVersion::V7
 }

@@ -30,6 +30,7 @@ mod frames;
 mod hand_over;
 mod integrity;
 mod job;
+mod kept;
 mod legacy;
 mod log;
 mod meter;
@@ -67,6 +68,8 @@ pub use integrity::FaultKind;
 pub use integrity::{Note, Obstacle, Panic};
 #[doc(hidden)]
 pub use job::rewind::ReadLog;
+pub use kept::reader::{KeptRead, KeptReadError};
+pub use kept::release::release_payload;
 pub use log::backlog::Backlog;
 pub use log::proved::ProvedBatch;
 pub use meter::TurnTimes;

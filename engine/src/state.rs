@@ -7,6 +7,7 @@ mod departing;
 pub(crate) mod frame_outcome;
 pub(crate) mod history;
 mod in_timeline;
+mod keeping;
 mod loan;
 pub(crate) mod omissions;
 mod origin;
@@ -37,6 +38,7 @@ use crate::checkpoints::compaction::{Extent, Piece};
 use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::frames::content::{Content, PayloadHash};
 use crate::frames::hashed_frame::HashedFrame;
+use crate::kept::{KeptFrames, MARKER_KEY, Marker, PAGE_KEY, Place};
 use crate::legacy;
 use crate::panics::catch_panic;
 use crate::start::StoredCheckpoint;
@@ -79,6 +81,9 @@ pub(crate) struct GroupState {
     history: History,
     /// The index and slot of the last accepted frame; zeros before the first.
     accepted: (Index, u32),
+    keeps_frames: bool,
+    /// `None` until the group keeps frames.
+    kept: Option<Box<KeptFrames>>,
     /// Slots of retained batches whose frames were not accepted in that slot. Subscribers that read
     /// the log omit them, and so see each accepted frame once. Most batches have none. Like log
     /// retention, this is node-local.
@@ -160,6 +165,11 @@ pub(crate) fn checkpoint_protocol(metadata: &[u8]) -> Result<ProtocolVersion, Re
     Ok(decode_metadata(metadata)?.0)
 }
 
+/// Returns the place of the last frame that a checkpoint with this metadata covers.
+pub(crate) fn checkpoint_accepted(metadata: &[u8]) -> Result<Place, RestoreError> {
+    Ok(decode_metadata(metadata)?.1.accepted)
+}
+
 fn decode_metadata(metadata: &[u8]) -> Result<(ProtocolVersion, StateMetadata), RestoreError> {
     // The version comes first, so that it is readable in any future format.
     let version = match metadata {
@@ -192,7 +202,7 @@ pub(crate) struct StateCheckpoint {
     pub(crate) words: Vec<u8>,
     /// The state machine's pairs.
     pub(crate) machine: CheckpointPairs,
-    /// The session table's pairs.
+    /// The pairs of the session table, and of the kept frames.
     pub(crate) host: CheckpointPairs,
 }
 
@@ -212,6 +222,8 @@ impl GroupState {
     ) -> Self {
         Self {
             stale_omissions: machine.own_disk().map(|_| Vec::new()),
+            keeps_frames: machine.keeps_frames(),
+            kept: None,
             lent_sessions: None,
             witnessed: 0,
             skipped_steps: Vec::new(),
@@ -252,13 +264,19 @@ impl GroupState {
         self.machine.restore(&mut InTimeline { pairs: machine, timeline: timeline.id })?;
         self.origin.is_unstored = false;
         let mut sessions = Sessions::new(self.sessions.limits());
-        while let Some((key, value)) = host.next()? {
-            match key.split_first() {
-                Some((&SESSION_KEY, id)) => sessions.restore(id, &value)?,
-                Some((&MACHINE_KEY, _)) if self.has_database() => {}
-                _ => return Err(RestoreError::new(format!("unknown host key {key:02x?}"))),
+        let mut kept: Option<Box<KeptFrames>> = None;
+        host.visit_pairs(&mut |key, value| match key.split_first() {
+            Some((&SESSION_KEY, id)) => sessions.restore(id, value),
+            Some((&PAGE_KEY, _)) => kept.get_or_insert_default().restore_page(key, value),
+            Some((&MARKER_KEY, [])) => {
+                kept.get_or_insert_default().marker = Marker::decode(value)?;
+                Ok(())
             }
-        }
+            Some((&MACHINE_KEY, _)) if self.has_database() => Ok(()),
+            _ => Err(RestoreError::new(format!("unknown host key {key:02x?}"))),
+        })?;
+        self.keeps_frames |= kept.is_some();
+        self.kept = kept;
         (self.protocol, self.epoch, self.began) = (protocol, metadata.epoch, metadata.began);
         (self.timeline, self.history_id) = (timeline, metadata.history_id);
         self.log_time = LogTime::from_ms(metadata.log_time);
@@ -309,6 +327,7 @@ impl GroupState {
         planted!(LogTimeBack, before = if stamped > LogTime::ZERO { stamped } else { before });
         self.log_time = before.max(stamped);
         self.sessions.expire(self.log_time);
+        self.begin_keeping();
         self.frame_outcomes.clear();
         let (mut fresh, mut omitted) = (std::mem::take(&mut self.spare), Vec::new());
         fresh.reserve(frames.size_hint().0);
@@ -318,9 +337,11 @@ impl GroupState {
         for (slot, HashedFrame { frame, hash }) in (0..).zip(frames) {
             let (id, content) = (frame.id, Content::new(&frame, hash));
             let position = self.position_of(index, slot);
-            let validate = |frame: &Frame| match !left_out.is_empty() && left_out.contains(&slot) {
-                true => Err(SKIPPED.into()),
-                false => self.machine.validate(frame),
+            let refusal = self.kept.as_ref().and_then(|_| self.check_release(&frame).err());
+            let validate = |frame: &Frame| match refusal {
+                _ if !left_out.is_empty() && left_out.contains(&slot) => Err(SKIPPED.into()),
+                Some(refusal) => Err(refusal.to_string()),
+                None => self.machine.validate(frame),
             };
             let at = (self.log_time, self.protocol);
             let frame_outcome = self.sessions.evaluate(content, position, at, validate);
@@ -332,7 +353,8 @@ impl GroupState {
             self.frame_outcomes.push((id, hash, frame_outcome));
         }
         self.apply_fresh(index, &fresh);
-        self.record_omissions(index, &fresh);
+        let releases = self.keep(index, &fresh);
+        self.record_omissions(index, &fresh, &releases);
         if let Some(last) = fresh.last() {
             self.accepted = (index, last.slot);
         }
@@ -479,16 +501,30 @@ impl GroupState {
         self.trim(index + 1);
     }
 
-    /// Returns where a subscriber resumes that has handled all frames up to `asked`, a position in
-    /// an earlier epoch.
-    ///
-    /// Returns `None` if the subscriber lacks frames of earlier epochs, or has seen frames that
-    /// this group lacks.
-    pub(crate) fn resume_point(&self, asked: Position) -> Option<(Index, u32)> {
-        let EpochTransition { index, accepted, ended } = self.began.as_ref()?;
-        let (_, end) = ended.iter().find(|(epoch, _)| *epoch == asked.epoch)?;
-        let is_known = (asked.index, asked.slot) >= *accepted && asked.index < *end;
-        is_known.then_some((*index, u32::MAX))
+    /// Returns the place of a cursor that is not ahead of this state, or `None` if its owner may
+    /// have seen frames that this history lacks.
+    pub(crate) fn place_of(&self, asked: Position) -> Option<Place> {
+        let is_shared = |(epoch, end): &(u32, Index)| *epoch == asked.epoch && asked.index < *end;
+        let is_known = asked.epoch == self.epoch
+            || self.ended_epochs().iter().any(is_shared)
+            || self.kept.as_ref().is_some_and(|kept| kept.marker.released == Some(asked));
+        is_known.then_some((asked.index, asked.slot))
+    }
+
+    /// Returns the position of a place in any epoch. If the cursors of its epoch are invalid, it
+    /// counts as part of the next one.
+    pub(crate) fn position_at(&self, (index, slot): Place) -> Position {
+        let ended = self.ended_epochs().iter().find(|(_, end)| index < *end);
+        Position { epoch: ended.map_or(self.epoch, |it| it.0), ..self.position_of(index, slot) }
+    }
+
+    fn ended_epochs(&self) -> &[(u32, Index)] {
+        self.began.as_ref().map_or(&[], |began| &began.ended)
+    }
+
+    /// Returns whether the group has applied a batch that names its protocol version.
+    pub(crate) const fn has_batches(&self) -> bool {
+        self.bytes > 0
     }
 
     /// Advances an index and slot over the batches that are known to have no accepted frames.
@@ -512,7 +548,7 @@ impl GroupState {
 
     /// Returns how much the group has decided.
     pub(crate) fn extent(&self) -> Extent {
-        let state_bytes = self.machine.checkpoint_bytes();
+        let state_bytes = self.machine.checkpoint_bytes() + self.kept_bytes();
         Extent { bytes: self.bytes, log_time: self.log_time, state_bytes }
     }
 
@@ -521,10 +557,11 @@ impl GroupState {
     pub(crate) fn begin_checkpoint(&mut self) -> StateCheckpoint {
         let sessions = self.sessions.begin_checkpoint();
         planted!(SessionsNotStored, sessions = self.sessions.begin_checkpoint());
+        let kept = self.kept.as_mut().map(|kept| kept.begin_checkpoint());
         StateCheckpoint {
             words: self.metadata(),
             machine: self.origin.complete(self.machine.begin_checkpoint()),
-            host: Box::new(sessions.pairs(SESSION_KEY)),
+            host: Box::new(kept.into_iter().flatten().chain(sessions.pairs(SESSION_KEY))),
         }
     }
 
@@ -553,6 +590,7 @@ impl GroupState {
     #[cold]
     pub(crate) fn is_essential(&self, frame: &Frame) -> bool {
         frame.role() != FrameRole::Mutation
+            || self.is_release(frame)
             || catch_panic(|| self.machine.is_essential(frame)).unwrap_or(false)
     }
 
@@ -563,6 +601,7 @@ impl GroupState {
             return None;
         }
         let ask = || {
+            self.check_release(frame).map_err(|refusal| refusal.to_string())?;
             self.machine.knows(frame)?;
             self.machine.validate(frame)?;
             self.machine.admits(frame, agreed.number())

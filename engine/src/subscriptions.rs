@@ -2,7 +2,7 @@
 //!
 //! A subscriber receives the next chunk only after handling the previous one. The core therefore
 //! keeps only a cursor for a stalled subscriber. When it resumes, it is served from the recent
-//! batches in memory or from the log.
+//! batches in memory, from the log, or from the [frames in the checkpoint](crate::kept).
 
 pub(crate) mod output;
 mod retained;
@@ -11,11 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_replicator::planted;
-use quorate_replicator::{Accepted, BatchFrame, Cursor, GroupId, Position, Scope, SubscribeError};
+use quorate_replicator::{Accepted, BatchFrame, Cursor, Frame, GroupId, Position, Scope, SubscribeError};
 use quorate_storage::{Entry, Index};
 
 use crate::effects::{Fetch, FetchFor, Fetched};
 use crate::frames::hashed_frame::cost;
+use crate::kept::Place;
+use crate::kept::reader::KeptRead;
 use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 
 use crate::state::GroupState;
@@ -23,7 +25,7 @@ use crate::state::omissions::is_void;
 pub(crate) use retained::Retained;
 
 /// Maximum number of frames per chunk.
-const CHUNK_FRAMES_MAX: usize = 4096;
+pub(crate) const CHUNK_FRAMES_MAX: usize = 4096;
 
 /// Maximum bytes of accepted frames and replies cached for subscribers that keep up.
 const RECENT_BYTES_MAX: usize = 8 << 20;
@@ -37,9 +39,8 @@ const FETCH_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 struct Subscriber {
     scope: Scope,
-    needs_void_marks: bool,
     /// The index and slot up to which frames have been delivered.
-    cursor: (Index, u32),
+    cursor: Place,
     state: State,
 }
 
@@ -49,9 +50,11 @@ enum State {
     Advanced,
     /// The subscriber has handled all delivered chunks.
     Ready,
+    /// Like `Ready`, but the log no longer has the next frames.
+    Behind,
     /// A chunk is being handled.
     Handling,
-    /// A log read is in progress.
+    /// A read is in progress.
     Fetching,
     /// The log was reset for a snapshot. The subscriber is sent to it once it is installed.
     AwaitingSnapshot,
@@ -114,7 +117,7 @@ impl Subscriptions {
             None => cursor.0 > 0 && !from.is_from_now(),
         };
         let state = if is_advanced { State::Advanced } else { State::Ready };
-        self.subscribers.insert(id, Subscriber { scope, needs_void_marks, cursor, state });
+        self.subscribers.insert(id, Subscriber { scope, cursor, state });
         Ok(id)
     }
 
@@ -193,36 +196,34 @@ impl Subscriptions {
         self.recent_bytes = 0;
     }
 
-    /// Gives each ready subscriber its next chunk, or starts a log read for it. `applied` is the
-    /// position after the last applied batch.
+    /// Gives each ready subscriber its next chunk, or starts a read for it.
     pub(crate) fn serve(
         &mut self,
-        applied: Position,
+        retained: &Retained<'_>,
         chunks: &mut Vec<Chunk>,
         fetches: &mut Vec<Fetch>,
     ) {
         // A subscriber is ready again at once after a chunk without frames.
         while !self.subscribers.is_empty() {
             let before = (chunks.len(), fetches.len());
-            self.serve_once(applied, chunks, fetches);
+            self.serve_once(retained, chunks, fetches);
             if (chunks.len(), fetches.len()) == before {
                 break;
             }
         }
     }
 
-    fn serve_once(&mut self, applied: Position, chunks: &mut Vec<Chunk>, fetches: &mut Vec<Fetch>) {
-        let Position { epoch, index: applied, .. } = applied;
+    fn serve_once(&mut self, retained: &Retained<'_>, chunks: &mut Vec<Chunk>, fetches: &mut Vec<Fetch>) {
+        let Position { epoch, index: applied, .. } = retained.state.position();
         let first_recent = self.recent.front().map(|batch| batch.index);
         let (group, recent) = (self.group, &self.recent);
         for (id, subscriber) in &mut self.subscribers {
             if subscriber.state == State::Advanced {
                 subscriber.state = State::Ready;
-                let (index, slot) = subscriber.cursor;
-                let reached = Position { group, epoch, index, slot };
+                let reached = retained.state.position_at(subscriber.cursor);
                 chunks.push(Chunk { subscription: *id, frames: Vec::new(), reached });
             }
-            if subscriber.state != State::Ready || subscriber.cursor >= (applied, u32::MAX) {
+            if !matches!(subscriber.state, State::Ready | State::Behind) || subscriber.cursor >= (applied, u32::MAX) {
                 continue;
             }
             // Reread a partly delivered batch. Its delivered frames are filtered out later.
@@ -232,12 +233,19 @@ impl Subscriptions {
                 subscriber.cursor.0.max(1)
             };
             let Some(first) = first_recent.filter(|first| *first <= from) else {
-                subscriber.state = State::Fetching;
+                let was = std::mem::replace(&mut subscriber.state, State::Fetching);
+                if was == State::Behind || from < retained.log.first() && retained.has_kept() {
+                    let (index, slot) = subscriber.cursor;
+                    let (reader, range) = (FetchFor::Kept(*id, slot), index..applied + 1);
+                    fetches.push(Fetch { reader, range, bytes_max: FETCH_BYTES });
+                    continue;
+                }
                 let until = first_recent.map_or(applied + 1, |first| first.min(applied + 1));
                 let reader = FetchFor::Subscription(*id);
                 fetches.push(Fetch { reader, range: from..until, bytes_max: FETCH_BYTES });
                 continue;
             };
+            subscriber.state = State::Ready;
             let skip = usize::try_from(from - first).expect("recent batches are in memory");
             let batches =
                 recent.iter().skip(skip).map(|it| (it.index, &it.accepted[..], &it.omitted[..]));
@@ -245,7 +253,7 @@ impl Subscriptions {
         }
     }
 
-    /// Gives a subscriber its next chunk from a log read, or ends it if the log was trimmed.
+    /// Gives a subscriber its next chunk from a read, or ends it if its frames are gone.
     ///
     /// # Errors
     ///
@@ -258,35 +266,54 @@ impl Subscriptions {
         chunks: &mut Vec<Chunk>,
         ended: &mut Vec<(SubscriptionId, SubscriptionEndReason)>,
     ) -> Result<(), String> {
+        let Some(subscriber) = self.subscribers.get_mut(&id) else { return Ok(()) };
+        assert_eq!(subscriber.state, State::Fetching, "a fetch is in progress");
+        subscriber.state = State::Ready;
+        let Position { epoch, index: applied, .. } = retained.state.position();
         // The omitted slots of an entry are forgotten once the entry is trimmed.
         let is_retained = |(entry, _): &(Entry, _)| entry.index >= retained.log.first();
-        let batches = match fetched {
+        let mut end = None;
+        match fetched {
             Fetched::Entries(entries) if entries.first().is_none_or(is_retained) => {
-                retained.batches(entries)?
+                let batches = retained.batches(entries)?;
+                let batches = batches
+                    .iter()
+                    .map(|(index, batch)| (*index, &batch[..], retained.state.omitted(*index)));
+                chunks.extend(subscriber.take(id, self.group, epoch, batches));
             }
-            Fetched::Trimmed(first) if first > retained.state.applied() + 1 => {
-                self.subscribers.entry(id).and_modify(|it| it.state = State::AwaitingSnapshot);
-                return Ok(());
+            Fetched::Trimmed(first) if first > applied + 1 => {
+                subscriber.state = State::AwaitingSnapshot;
             }
-            Fetched::Entries(_) | Fetched::Trimmed(_) => {
-                self.remove(id);
-                let (oldest, snapshot) = retained.oldest();
-                ended.push((id, SubscriptionEndReason::Compacted { oldest, snapshot }));
-                return Ok(());
+            Fetched::Entries(_) | Fetched::Trimmed(_) if retained.has_kept() => {
+                subscriber.state = State::Behind;
             }
-        };
-        if let Some(subscriber) = self.subscribers.get_mut(&id) {
-            assert_eq!(subscriber.state, State::Fetching, "a fetch is in progress");
-            subscriber.state = State::Ready;
-            let batches = batches
-                .iter()
-                .map(|(index, batch)| (*index, &batch[..], retained.state.omitted(*index)));
-            chunks.extend(subscriber.take(
-                id,
-                self.group,
-                retained.state.position().epoch,
-                batches,
-            ));
+            Fetched::Entries(_) | Fetched::Trimmed(_) => end = Some(retained.end_as_compacted()),
+            // The snapshot is on the disk, and not yet in the state.
+            Fetched::Kept(Ok(read)) if read.checkpoint > applied => {
+                subscriber.state = State::AwaitingSnapshot;
+            }
+            Fetched::Kept(Ok(KeptRead { next: Some((frames, reached)), .. }))
+                if reached > subscriber.cursor =>
+            {
+                chunks.push(subscriber.take_kept(id, frames, reached, retained.state));
+            }
+            Fetched::Kept(Ok(_)) if retained.awaits_snapshot() => {
+                subscriber.state = State::AwaitingSnapshot;
+            }
+            // A newer checkpoint was stored during the read.
+            Fetched::Kept(Ok(read)) if read.checkpoint < retained.checkpoint => {}
+            Fetched::Kept(Ok(_)) => end = Some(retained.end_as_compacted()),
+            Fetched::Kept(Err(error)) => {
+                let cause = format!(
+                    "the frames in the checkpoint cannot be read: {error}; subscribe on another \
+                     node, and see the status of this one"
+                );
+                end = Some(SubscriptionEndReason::Faulted { cause });
+            }
+        }
+        if let Some(reason) = end {
+            self.remove(id);
+            ended.push((id, reason));
         }
         Ok(())
     }
@@ -331,6 +358,25 @@ impl Subscriber {
         }
         let reached = Position { group, epoch, index: self.cursor.0, slot: u32::MAX };
         Some(Chunk { subscription: id, frames, reached })
+    }
+
+    /// Returns the chunk for the kept frames after the cursor, which are all that precede `reached`.
+    fn take_kept(
+        &mut self,
+        id: SubscriptionId,
+        kept: Vec<(Index, u32, Frame)>,
+        reached: Place,
+        state: &GroupState,
+    ) -> Chunk {
+        let accepted = |(index, slot, frame)| Accepted { position: state.position_at((index, slot)), frame };
+        let is_wanted = |it: &Accepted| self.scope.holds(it.position.group, &it.frame.shard);
+        let frames = Vec::from_iter(kept.into_iter().map(accepted).filter(is_wanted));
+        self.cursor = reached;
+        planted!(LogResumesEarly, self.cursor = (reached.0, 0));
+        if !frames.is_empty() {
+            self.state = State::Handling;
+        }
+        Chunk { subscription: id, frames, reached: state.position_at(reached) }
     }
 }
 

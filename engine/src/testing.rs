@@ -69,7 +69,7 @@ pub(crate) const fn entry(index: Index, body: Body) -> Entry {
 pub(crate) fn batch(history: HistoryHash) -> Body {
     let head = BatchHead { log_time: LogTime::ZERO, witness: history };
     Body::Frames(BatchEncoder::default().encode(
-        ProtocolVersion::NEWEST,
+        ProtocolVersion::newest_for(false),
         &head,
         None,
         [&frame(1).frame].into_iter(),

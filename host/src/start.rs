@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use quorate_engine::engine::RetainedLog;
 use quorate_engine::{Backlog, DecodedBatch, RecoveredCheckpoint, SharedLinks, Stamp, Start};
@@ -61,8 +61,10 @@ pub(crate) fn start(
     let runtime = Handle::try_current().map_err(|_| OpenError::NoRuntime)?;
     check_transport(&env)?;
     check_added_groups(driver, config)?;
-    // A node in memory also needs checkpoints if it may have to send a snapshot.
-    let keeps_checkpoints = env.durability == Durability::Disk || env.transport.is_some();
+    // A node in memory also needs checkpoints if it may have to send a snapshot, or keeps frames.
+    let keeps_frames = machine.keeps_frames();
+    let keeps_checkpoints =
+        env.durability == Durability::Disk || env.transport.is_some() || keeps_frames;
     let routing = Routing::new(machine.router(), config)?;
     files::check(config)?;
     let name = machine.name();
@@ -220,7 +222,9 @@ pub(crate) fn start(
     let scrub = scrub.transpose().map_err(thread_failed)?;
     let files = Files::start(opened.directory, opened.log, scrub, env.durability, config, &shared)
         .map_err(thread_failed)?;
-    let fetches = workers::fetches(reader.clone(), Arc::clone(&inbox)).map_err(thread_failed)?;
+    let weak_stores = stores.iter().map(Arc::downgrade).collect();
+    let fetches = workers::fetches(reader.clone(), weak_stores, Arc::clone(&inbox));
+    let fetches = fetches.map_err(thread_failed)?;
     let watchdog =
         Watchdog::start(Arc::clone(&inbox), Arc::clone(&env.clock)).map_err(thread_failed)?;
     let close_deadline = CloseDeadline::default();
@@ -299,7 +303,9 @@ pub(crate) fn start(
     if inbox.is_lockstep() || inline && env.transport.is_some() {
         runtime.spawn(async move { inbox.run_task().await });
     }
-    Ok(Arc::new(HostNode {
+    Ok(Arc::new_cyclic(|this| HostNode {
+        this: Weak::clone(this),
+        keeps_frames,
         node: env.node,
         driver: driver.name(),
         capabilities: driver.capabilities(),

@@ -188,6 +188,10 @@ pub struct GroupMetrics {
     pub pending_reads: u64,
     /// Open subscriptions.
     pub subscriptions: u64,
+    /// The size of the frames that the group [keeps](crate::Stateless) until they are released.
+    pub kept_bytes: u64,
+    /// Whether the group should keep frames, but its protocol version does not allow that yet.
+    pub drops_frames: bool,
     /// Whether a fault has stopped the group on this node.
     pub is_faulted: bool,
 }

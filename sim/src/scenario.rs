@@ -441,7 +441,7 @@ impl<'a> Scenario<'a> {
             protocols: if is_old {
                 ProtocolVersion::V1..=ProtocolVersion::V1
             } else {
-                ProtocolVersion::OLDEST_PROPOSED..=ProtocolVersion::NEWEST
+                ProtocolVersion::OLDEST_PROPOSED..=ProtocolVersion::newest_for(false)
             },
         };
         match self.drivers.open(self.kind, start_params, self.now) {

@@ -69,7 +69,8 @@ pub struct NodeConfig {
     #[serde(with = "crate::duration")]
     pub scrub_interval: Duration,
     /// The newest protocol version that this node agrees to. A group rises to a version once all
-    /// its members agree, and older programs can then no longer read its data.
+    /// its members agree, and older programs can then no longer read its data. Only
+    /// `Stateless` uses version 7.
     ///
     /// Set it to the current version before an upgrade, to keep a rollback possible.
     pub protocol_max: u8,

@@ -15,7 +15,7 @@ pub fn batch(payload: impl Into<Bytes>) -> Bytes {
 pub fn batch_of(frames: &[Frame]) -> Bytes {
     let witness = HistoryHash { index: 0, history: [0; 32] };
     BatchEncoder::default().encode(
-        ProtocolVersion::NEWEST,
+        ProtocolVersion::newest_for(false),
         &BatchHead { log_time: LogTime::ZERO, witness },
         None,
         frames.iter(),

@@ -16,3 +16,8 @@ pub fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> 
 pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("encoding to memory cannot fail")
 }
+
+/// Like [`encode`], at the end of `bytes`.
+pub fn append<T: serde::Serialize>(bytes: &mut Vec<u8>, value: &T) {
+    rmp_serde::encode::write(bytes, value).expect("encoding to memory cannot fail");
+}

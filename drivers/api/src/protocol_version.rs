@@ -24,14 +24,23 @@ pub enum ProtocolVersion {
     V5 = 5,
     /// The state records the [id of its history](quorate_replicator::HistoryId).
     V6 = 6,
+    /// Checkpoints have the accepted frames. Only a group that
+    /// [keeps frames](quorate_replicator::StateMachine::keeps_frames) rises to this version.
+    V7 = 7,
 }
 
 impl ProtocolVersion {
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self::V6;
+    pub const NEWEST: Self = Self::V7;
 
     /// The oldest version that this program proposes.
     pub const OLDEST_PROPOSED: Self = Self::V6;
+
+    /// Returns the newest version that a group supports. One that keeps no frames would gain
+    /// nothing from version 7, and would lose the way back to a program without it.
+    pub const fn newest_for(keeps_frames: bool) -> Self {
+        if keeps_frames { Self::V7 } else { Self::V6 }
+    }
 
     /// Returns the version with this number, or `None` if this program does not know it.
     pub const fn from_number(number: u8) -> Option<Self> {
@@ -42,6 +51,7 @@ impl ProtocolVersion {
             4 => Some(Self::V4),
             5 => Some(Self::V5),
             6 => Some(Self::V6),
+            7 => Some(Self::V7),
             _ => None,
         }
     }

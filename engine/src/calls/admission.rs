@@ -2,7 +2,7 @@
 
 use quorate_driver_api::{DecodedBatch, ProtocolVersion};
 use quorate_replicator::limits::{
-    PROPOSE_MANY_MAX, RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX,
+    KEPT_IN_MEMORY_BYTES_MAX, PROPOSE_MANY_MAX, RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX,
 };
 use quorate_replicator::{
     Frame, FrameRole, GroupId, ProposeError, ReadError, Resource, SubscribeError,
@@ -140,7 +140,8 @@ impl Admission {
         mut frames: impl Iterator<Item = &'a Frame>,
         state: &GroupState,
     ) -> bool {
-        self.is_storage_full && !frames.all(|frame| state.is_essential(frame))
+        let is_memory_full = self.config.volatile && state.kept_bytes() >= KEPT_IN_MEMORY_BYTES_MAX;
+        (self.is_storage_full || is_memory_full) && !frames.all(|frame| state.is_essential(frame))
     }
 
     /// Checks the limits that apply to local and forwarded frames alike.

@@ -21,7 +21,7 @@ pub struct CheckpointJob {
     pub own: Vec<u8>,
     /// The state machine's changes since the last checkpoint.
     pub machine: CheckpointPairs,
-    /// The session table's changes since the last checkpoint.
+    /// The changes of the session table and the kept frames since the last checkpoint.
     pub host: CheckpointPairs,
     /// The export of a database that belongs to this checkpoint.
     pub export: Option<Export>,

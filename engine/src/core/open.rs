@@ -1,8 +1,9 @@
 //! Builds the parts of a core from stored data.
 
 use bytes::Bytes;
-use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output};
+use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output, batch_protocol};
 use quorate_replicator::{OpenError, Tolerance};
+use quorate_storage::{Body, Entry};
 
 use super::HostCore;
 use crate::admin::Administration;
@@ -18,6 +19,7 @@ use crate::frames::forwarding::Forwarder;
 use crate::frames::pool::Pool;
 use crate::integrity::{Attempts, FaultKind, Integrity, Setup};
 use crate::job::Jobs;
+use crate::legacy;
 use crate::log::progress::LogProgress;
 use crate::meter::Meter;
 use crate::panics::catch_panic;
@@ -68,11 +70,22 @@ impl<C: Responders> HostCore<C> {
         let mark = known.as_ref().map_or_else(Bytes::new, |known| known.mark.clone());
         // The members compare an application's values at checkpoints, and an edit meets their log.
         let has_application = state.application().is_some() || state.has_database();
-        let small_bytes = config.checkpoint_deferred_above.filter(|_| !has_application);
+        // Kept frames wait in memory for the next checkpoint, whose cost does not grow with them.
+        let keeps_frames = state.keeps_frames();
+        let small_bytes =
+            config.checkpoint_deferred_above.filter(|_| !has_application && !keeps_frames);
         let schedule =
             Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now)
-                .growing_to(config.checkpoint_log_bytes_max)
+                .growing_to(if keeps_frames { 0 } else { config.checkpoint_log_bytes_max })
                 .deferring_above(small_bytes.unwrap_or(u64::MAX), state.extent().state_bytes);
+
+        let is_older = |entry: &Entry| match &entry.body {
+            Body::Frames(bytes) => batch_protocol(bytes).is_none_or(legacy::lacks_kept_frames),
+            _ => false,
+        };
+        let may_be_new = !state.has_batches() && !is_state_lost && !log.entries.iter().any(is_older);
+        let mut batcher = Batcher::new(&config);
+        batcher.upgrade.fit(keeps_frames, may_be_new);
 
         let attempts = Attempts::new(state.applied(), &log.entries);
         let mut out = Output::default();
@@ -116,7 +129,7 @@ impl<C: Responders> HostCore<C> {
             has_application: state.application().is_some(),
             is_newly_restored: !is_state_lost,
             forwarder: Forwarder::new(&config, seed),
-            batcher: Batcher::new(&config),
+            batcher,
             admission: Admission::new(config),
             responders: ResponderTable::new(),
             pool: Pool::default(),

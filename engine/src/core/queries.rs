@@ -11,6 +11,7 @@ use quorate_storage::Index;
 use super::HostCore;
 use crate::calls::responders::Responders;
 use crate::integrity::{FaultKind, STATE_LOST};
+use crate::legacy;
 use crate::log::proved::ProvedBatch;
 use crate::meter::TurnTimes;
 
@@ -106,6 +107,10 @@ impl<C: Responders> HostCore<C> {
         metrics.unapplied_batches = self.status.decided().saturating_sub(self.state.applied());
         metrics.pending_reads = self.reads.count() as u64;
         metrics.subscriptions = self.subscriptions.len() as u64;
+        metrics.kept_bytes = self.state.kept_bytes();
+        metrics.drops_frames = self.state.keeps_frames()
+            && self.state.has_batches()
+            && legacy::lacks_kept_frames(self.agreed_protocol());
         metrics.is_faulted = self.condition().needs_operator();
     }
 

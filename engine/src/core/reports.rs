@@ -163,10 +163,10 @@ impl<C: Responders> HostCore<C> {
             (FetchFor::Engine(ticket), Fetched::Entries(entries)) => {
                 self.engine.queue(Input::Fetched { ticket, entries });
             }
-            (FetchFor::Engine(ticket), Fetched::Trimmed(_)) => {
+            (FetchFor::Engine(ticket), Fetched::Trimmed(_) | Fetched::Kept(_)) => {
                 self.engine.queue(Input::Fetched { ticket, entries: Vec::new() });
             }
-            (FetchFor::Subscription(id), fetched) => {
+            (FetchFor::Subscription(id) | FetchFor::Kept(id, _), fetched) => {
                 let checkpoint = self.checkpoints.on_disk();
                 let retained = Retained { state: &self.state, log: &self.log, checkpoint };
                 let Effects { chunks, over, .. } = effects;

@@ -59,7 +59,7 @@ mod tests {
             let candidate = entry(3, batch(state_at(proposer_applied).history_hash()));
             let admission = Admission::new(CoreConfig { frame_bytes_max, ..config() });
             verdict(Now::ZERO, &candidate, &state_at(2), &admission, &mut clock(), || {
-                ProtocolVersion::NEWEST
+                ProtocolVersion::newest_for(false)
             })
         };
         assert_eq!(check(2, 100), Verdict::Valid);

@@ -19,8 +19,9 @@ const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
 /// Why a node is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// A member has announced that it supports no more than this version.
-    Old(NodeId, u8),
+    /// A member has announced that it supports no more than the first version, and the second is
+    /// needed.
+    Old(NodeId, u8, ProtocolVersion),
     /// A member is connected, and has announced nothing. The oldest programs never do.
     Silent(NodeId),
     /// This is an added group, and the first group is held.
@@ -29,10 +30,13 @@ pub(crate) enum Cause {
 
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let needed = ProtocolVersion::OLDEST_PROPOSED;
+        let needed = match self {
+            Self::Old(_, _, needed) => *needed,
+            Self::Silent(_) | Self::FirstGroup => ProtocolVersion::OLDEST_PROPOSED,
+        };
         write!(f, "this node takes no writes until all members support protocol version {needed}")?;
         let node = match self {
-            Self::Old(node, version) => write!(f, ", but {node} has {version}").map(|()| node)?,
+            Self::Old(node, version, _) => write!(f, ", but {node} has {version}").map(|()| node)?,
             Self::Silent(node) => write!(f, ", but {node} has announced none").map(|()| node)?,
             Self::FirstGroup => return write!(f, "; the status names the member to upgrade"),
         };
@@ -49,7 +53,7 @@ pub(super) struct Group {
 
 #[derive(Debug)]
 pub(crate) struct Hold {
-    oldest: ProtocolVersion,
+    pub(super) oldest: ProtocolVersion,
     /// The peers that are connected or too old, with the support that each has announced last.
     peers: BTreeMap<NodeId, Option<u8>>,
     pub(super) cause: Option<Cause>,
@@ -101,7 +105,7 @@ impl Hold {
         let believes_peers = group.has_batches || !group.may_members_lie;
         members.into_iter().filter_map(move |node| match *self.peers.get(&node)? {
             it @ Some(version) => {
-                (believes_peers && self.is_old(it)).then_some(Cause::Old(node, version))
+                (believes_peers && self.is_old(it)).then_some(Cause::Old(node, version, self.oldest))
             }
             None => group.has_batches.then_some(Cause::Silent(node)),
         })

@@ -15,7 +15,8 @@
 //!    rarely, and only while a lost announcement may hold its version back.
 //!
 //! The oldest version that a node proposes needs no agreement, unless a member [holds](super::hold)
-//! the node.
+//! the node. The founders of a group that keeps frames begin with the version that does so, or a
+//! lost announcement would cost the group its first frames.
 //!
 //! None of this is stored. The version itself is part of the replicated state.
 
@@ -47,6 +48,10 @@ pub(crate) struct Upgrade {
     supported: ProtocolVersion,
     /// See [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min).
     oldest: ProtocolVersion,
+    /// What `oldest` becomes once the group has a batch, and so a version.
+    usual_oldest: ProtocolVersion,
+    /// The newest version that any member can support.
+    newest: ProtocolVersion,
     pub(crate) hold: Hold,
     /// This node proposes no rise beyond this version.
     pub(crate) limit: ProtocolVersion,
@@ -69,6 +74,8 @@ impl Upgrade {
             node,
             supported: newest.max(oldest),
             oldest,
+            usual_oldest: oldest,
+            newest: ProtocolVersion::NEWEST,
             hold: Hold::new(oldest),
             limit: ProtocolVersion::NEWEST,
             announced: BTreeMap::new(),
@@ -79,9 +86,22 @@ impl Upgrade {
         }
     }
 
+    /// Fits the versions to the group's state machine. `may_be_new` is false if the node has stored
+    /// a batch without kept frames.
+    pub(crate) fn fit(&mut self, keeps_frames: bool, may_be_new: bool) {
+        self.newest = ProtocolVersion::newest_for(keeps_frames);
+        self.supported = self.supported.min(self.newest);
+        if keeps_frames && may_be_new {
+            (self.oldest, self.hold.oldest) = (self.supported, self.supported);
+        }
+    }
+
     /// Finds out whether this node is held.
     #[inline]
     pub(crate) fn review(&mut self, state: &GroupState, engine: &EngineLoop) {
+        if state.has_batches() || self.limit < self.oldest {
+            (self.oldest, self.hold.oldest) = (self.usual_oldest, self.usual_oldest);
+        }
         self.hold.cause = if state.protocol() >= self.oldest {
             None
         } else {
@@ -134,7 +154,7 @@ impl Upgrade {
         engine: &dyn Engine,
     ) -> Option<Sent> {
         // A node that is held back announces too, which replaces its earlier acceptance.
-        if current == ProtocolVersion::NEWEST {
+        if current >= self.newest {
             self.idle_check_at = None;
             return None;
         }

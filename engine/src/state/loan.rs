@@ -59,6 +59,8 @@ impl GroupState {
             witnessed: self.witnessed,
             history: History::new(self.applied(), self.history.hash()),
             accepted: self.accepted,
+            keeps_frames: self.keeps_frames,
+            kept: self.kept.as_ref().map(|kept| Box::new(kept.stand_in())),
             omissions: std::mem::take(&mut self.omissions),
             stale_omissions: self.stale_omissions.as_ref().map(|_| Vec::new()),
             lent_sessions: Some(self.sessions.len()),

@@ -22,16 +22,20 @@ pub(crate) fn is_void(omitted: &[u32], slot: u32) -> bool {
 }
 
 impl GroupState {
-    pub(super) fn record_omissions(&mut self, index: Index, fresh: &[BatchFrame]) {
+    /// Records the batch that was just applied. The slots of its `releases` are void.
+    pub(super) fn record_omissions(&mut self, index: Index, fresh: &[BatchFrame], releases: &[u32]) {
         planted!(SkipsForgotten, return);
-        if fresh.len() == self.frame_outcomes.len() && self.outcomes.voids().is_empty() {
+        if fresh.len() == self.frame_outcomes.len() && self.outcomes.voids().is_empty() && releases.is_empty() {
             return;
         }
         let omitted = (0..)
             .zip(&self.frame_outcomes)
             .filter(|(_, (.., frame_outcome))| *frame_outcome != FrameOutcome::Fresh);
-        let voids = self.outcomes.voids().iter().map(|number| fresh[*number].slot | VOID);
-        self.omissions.insert(index, omitted.map(|(slot, _)| slot).chain(voids).collect());
+        let voids = self.outcomes.voids().iter().map(|number| fresh[*number].slot);
+        let voids = voids.chain(releases.iter().copied()).map(|slot| slot | VOID);
+        let mut slots = Vec::from_iter(omitted.map(|(slot, _)| slot).chain(voids));
+        slots.sort_unstable();
+        self.omissions.insert(index, slots);
     }
 
     /// After a restore, records that void frames up to the checkpoint may be unmarked.

@@ -27,7 +27,7 @@ pub enum SubscriptionEndReason {
         /// The newest checkpoint.
         snapshot: Option<Position>,
     },
-    /// A fault stopped the group permanently.
+    /// A fault stopped the group permanently, or its checkpoint is unreadable.
     Faulted {
         /// The cause, and how to fix it.
         cause: String,

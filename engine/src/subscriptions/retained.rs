@@ -6,10 +6,12 @@ use quorate_replicator::planted;
 use quorate_replicator::{Accepted, Cursor, Position, SubscribeError};
 use quorate_storage::{Body, Entry, Index};
 
+use crate::kept::Place;
 use crate::log::progress::LogProgress;
 use crate::state::GroupState;
+use crate::subscriptions::output::SubscriptionEndReason;
 
-/// A view of the retained log.
+/// A view of the retained log and the kept frames.
 #[derive(Debug)]
 pub(crate) struct Retained<'a> {
     pub(crate) state: &'a GroupState,
@@ -32,10 +34,7 @@ impl Retained<'_> {
             Some(asked) if (asked.epoch, asked.index) > (reached.epoch, reached.index) => {
                 return Err(SubscribeError::Ahead { asked, reached });
             }
-            Some(asked) if asked.epoch < reached.epoch => {
-                self.state.resume_point(asked).ok_or_else(|| self.compacted())?
-            }
-            Some(asked) => (asked.index, asked.slot),
+            Some(asked) => self.state.place_of(asked).ok_or_else(|| self.compacted())?,
         };
         planted!(GivenAgain, cursor = (cursor.0.saturating_sub(1), cursor.1));
         let is_readable = |(index, slot): &(Index, u32)| {
@@ -45,7 +44,28 @@ impl Retained<'_> {
         };
         // A subscriber does not need the batches that had no accepted frames.
         let starts = [cursor, self.state.skip_frameless(cursor)];
-        starts.into_iter().find(is_readable).ok_or_else(|| self.compacted())
+        let is_kept = self.kept_after().is_some_and(|after| cursor >= after);
+        let start = starts.into_iter().find(is_readable).or(is_kept.then_some(cursor));
+        start.ok_or_else(|| self.compacted())
+    }
+
+    /// Returns the place after which the checkpoint and the log together have all frames.
+    fn kept_after(&self) -> Option<Place> {
+        self.state.kept_after().filter(|_| self.checkpoint > 0)
+    }
+
+    pub(super) fn has_kept(&self) -> bool {
+        self.kept_after().is_some()
+    }
+
+    /// Returns whether the log continues a snapshot that the state does not have yet.
+    pub(super) const fn awaits_snapshot(&self) -> bool {
+        self.log.is_installing() || self.log.first() > self.state.applied() + 1
+    }
+
+    pub(super) fn end_as_compacted(&self) -> SubscriptionEndReason {
+        let (oldest, snapshot) = self.oldest();
+        SubscriptionEndReason::Compacted { oldest, snapshot }
     }
 
     fn compacted(&self) -> SubscribeError {
@@ -53,13 +73,14 @@ impl Retained<'_> {
         SubscribeError::Compacted { oldest, snapshot }
     }
 
-    /// Returns the oldest readable position, and the position of the newest checkpoint.
-    pub(super) fn oldest(&self) -> (Position, Option<Position>) {
-        let snapshot =
-            (self.checkpoint > 0).then(|| self.state.position_of(self.checkpoint, u32::MAX));
-        let first = self.log.first();
+    /// Returns the oldest readable position, and the position of the newest checkpoint if its state
+    /// can replace frames.
+    fn oldest(&self) -> (Position, Option<Position>) {
+        let has_state = self.checkpoint > 0 && !self.state.keeps_frames();
+        let snapshot = has_state.then(|| self.state.position_of(self.checkpoint, u32::MAX));
+        let first = self.log.first().min(self.kept_after().map_or(Index::MAX, |it| it.0 + 1));
         planted!(SentOnTooFar, first = first.max(self.checkpoint));
-        (self.state.position_of(first, 0), snapshot)
+        (self.state.position_at((first, 0)), snapshot)
     }
 
     /// Returns the accepted frames of each entry that was read from the log.

@@ -568,7 +568,7 @@ fn of_frames(frames: &[Frame]) -> Body {
 fn headed(log_time: u64, witness: quorate_engine::HistoryHash, frames: &[Frame]) -> Body {
     let head = quorate_engine::BatchHead { log_time: LogTime::from_ms(log_time), witness };
     Body::Frames(quorate_engine::BatchEncoder::default().encode(
-        quorate_engine::ProtocolVersion::NEWEST,
+        quorate_engine::ProtocolVersion::newest_for(false),
         &head,
         None,
         frames.iter(),
@@ -1275,7 +1275,7 @@ fn encode_unchecked(frames: &[Frame]) -> Bytes {
     let witness = quorate_engine::HistoryHash { index: 0, history: [0; 32] };
     let head = quorate_engine::BatchHead { log_time: LogTime::ZERO, witness };
     quorate_engine::BatchEncoder::default().encode(
-        quorate_engine::ProtocolVersion::NEWEST,
+        quorate_engine::ProtocolVersion::newest_for(false),
         &head,
         None,
         frames.iter(),

@@ -78,7 +78,7 @@ fn entry(index: u64, witness: HistoryHash) -> Entry {
 fn stamped(index: u64, witness: HistoryHash, log_time: LogTime) -> Entry {
     let head = BatchHead { log_time, witness };
     let body = Body::Frames(BatchEncoder::default().encode(
-        ProtocolVersion::NEWEST,
+        ProtocolVersion::newest_for(false),
         &head,
         None,
         [].iter(),

@@ -5,12 +5,12 @@ use std::convert::Infallible;
 use std::fmt::{self, Debug, Display};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_engine::{
-    CheckpointJob, Fetch, Fetched, RecoveredCheckpoint, catch_panic, store_export, store_position,
+    CheckpointJob, Fetch, FetchFor, Fetched, RecoveredCheckpoint, catch_panic, store_export, store_position,
 };
 use quorate_replicator::own_disk::Export;
 use quorate_replicator::{Backoff, GroupId};
@@ -367,13 +367,22 @@ impl Checkpoints {
 /// A log read, with the index of its group.
 pub(crate) type FetchJob = (usize, Fetch);
 
-/// Starts the thread that reads the log for subscribers and for engines with lagging peers.
+/// Starts the thread that reads the log for subscribers and for engines with lagging peers, and the
+/// kept frames in the `stores`.
 pub(crate) fn fetches(
     reader: LogReader,
+    stores: Vec<Weak<CheckpointStore>>,
     inbox: Arc<Inbox<Command>>,
 ) -> std::io::Result<Worker<FetchJob>> {
     let is_lockstep = inbox.is_lockstep();
     let work = move |(group_index, fetch): FetchJob| {
+        if let FetchFor::Kept(_, slot) = fetch.reader {
+            // Only a closing node has dropped its stores.
+            let Some(store) = stores[group_index].upgrade() else { return };
+            let read = contained(|| Ok::<_, Infallible>(fetch.read_kept(&store, slot)));
+            let fetched = ForGroup::Fetched(fetch.reader, read);
+            return inbox.report_to_thread(Command::Group(group_index, fetched));
+        }
         let group = Group::new(u32::try_from(group_index).expect("a group index fits in u32"));
         let first = fetch.range.start;
         let read = || match reader.read(group, fetch.range.clone(), fetch.bytes_max) {

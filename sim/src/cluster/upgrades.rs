@@ -39,7 +39,7 @@ impl Upgrades {
         }
         self.old.remove(&node);
         (if self.is_mixed { OLD } else { ProtocolVersion::OLDEST_PROPOSED })
-            ..=ProtocolVersion::NEWEST
+            ..=ProtocolVersion::newest_for(false)
     }
 
     /// Checks that the version does not rise while an old node votes. Returns `true` when the

@@ -68,7 +68,7 @@ impl History {
     /// batch after the leader has heard from all members.
     pub(super) fn is_upgraded(&self, group: GroupId) -> bool {
         let last = self.groups[group.number() as usize].values().next_back();
-        last.is_some_and(|batch| batch.protocol == ProtocolVersion::NEWEST.number())
+        last.is_some_and(|batch| batch.protocol == ProtocolVersion::newest_for(false).number())
     }
 
     /// Checks a batch that a node has applied. Returns whether that node is the first.

@@ -151,7 +151,7 @@ impl ByzantineEngine {
             Ok(DecodedBatch { head, frames }) => {
                 let head = BatchHead { log_time: stamp, ..head };
                 Body::Frames(BatchEncoder::default().encode(
-                    ProtocolVersion::NEWEST,
+                    ProtocolVersion::newest_for(false),
                     &head,
                     None,
                     frames.iter(),
@@ -191,7 +191,7 @@ impl ByzantineEngine {
             }
         }
         Some(Body::Frames(BatchEncoder::default().encode(
-            ProtocolVersion::NEWEST,
+            ProtocolVersion::newest_for(false),
             &head,
             None,
             frames.iter(),
@@ -411,7 +411,7 @@ fn encode_non_canonical(batch: &Bytes) -> Bytes {
 /// Returns the batch in the newest protocol version, which some validators may not support yet.
 fn raised(batch: &Bytes) -> Option<Body> {
     let DecodedBatch { head, frames } = DecodedBatch::decode(batch).ok()?;
-    let newest = ProtocolVersion::NEWEST;
+    let newest = ProtocolVersion::newest_for(false);
     Some(Body::Frames(BatchEncoder::default().encode(newest, &head, None, frames.iter())))
 }
 

@@ -1,0 +1,219 @@
+//! Keeps the accepted frames of a group in its checkpoint, until the program releases them.
+//!
+//! ```text
+//!   released    page     page     open page
+//!   ........|--------|--------|-----          frames, in the order of their places
+//!           ^ after                           the checkpoint has every frame after this place
+//! ```
+//!
+//! Each [page](page) is one of the host's pairs, and its key ends with the place of its last frame.
+//! Memory holds only the pages that have changed since the last checkpoint, and 24 bytes for each
+//! of the others. The pages depend only on the log, so all nodes have equal checkpoints.
+
+mod page;
+pub(crate) mod reader;
+pub(crate) mod release;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use quorate_driver_api::msgpack;
+use quorate_replicator::{Frame, Pair, Position, RestoreError};
+use quorate_storage::Index;
+use serde::{Deserialize, Serialize};
+
+use self::page::OpenPage;
+
+/// The index and slot of a frame. Indexes continue across epochs.
+pub(crate) type Place = (Index, u32);
+
+/// The first byte of the key of a page, and the key of the [`Marker`]. Both are stored.
+pub(crate) const PAGE_KEY: u8 = b'f';
+pub(crate) const MARKER_KEY: u8 = b'k';
+
+/// Says where the kept frames begin.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Marker {
+    /// The last frame that is not kept; zeros if all are.
+    pub(crate) after: Place,
+    /// The newest release. The program has a copy of its store there, so this position stays a
+    /// valid cursor after a restore.
+    pub(crate) released: Option<Position>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct KeptFrames {
+    pub(crate) marker: Marker,
+    /// The last place and the size of each full page.
+    full: VecDeque<(Place, u64)>,
+    full_bytes: u64,
+    open: Option<OpenPage>,
+    /// Whether a checkpoint has the open page as it is now.
+    is_open_stored: bool,
+    /// The pages that the next checkpoint writes or removes, apart from the open one.
+    changes: BTreeMap<Place, Option<Bytes>>,
+}
+
+impl KeptFrames {
+    /// Begins to keep the frames that follow `after`.
+    pub(crate) fn new(after: Place) -> Self {
+        Self { marker: Marker { after, released: None }, ..Self::default() }
+    }
+
+    /// Returns a value that answers questions while a job has this one.
+    pub(crate) fn stand_in(&self) -> Self {
+        Self { marker: self.marker, full_bytes: self.bytes(), ..Self::default() }
+    }
+
+    /// Returns the size of all pages.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.full_bytes + self.open.as_ref().map_or(0, OpenPage::bytes)
+    }
+
+    pub(crate) fn push(&mut self, place: Place, frame: &Frame) {
+        let Some(open) = &mut self.open else {
+            (self.open, self.is_open_stored) = (Some(OpenPage::new(place, frame)), false);
+            return;
+        };
+        let (last, was_stored) = (open.last(), std::mem::take(&mut self.is_open_stored));
+        match open.push(place, frame) {
+            // The page has a new key.
+            None if was_stored => drop(self.changes.insert(last, None)),
+            None => {}
+            Some(full) => {
+                self.add_full(last, full.len() as u64);
+                if !was_stored {
+                    self.changes.insert(last, Some(full));
+                }
+            }
+        }
+    }
+
+    fn add_full(&mut self, last: Place, bytes: u64) {
+        self.full.push_back((last, bytes));
+        self.full_bytes += bytes;
+    }
+
+    /// Drops the pages that have no frame after `position`.
+    pub(crate) fn release(&mut self, position: Position) {
+        let place = (position.index, position.slot);
+        if self.marker.released.is_some_and(|it| (it.index, it.slot) > place) {
+            return;
+        }
+        self.marker.released = Some(position);
+        while let Some((last, bytes)) = self.full.pop_front_if(|(last, _)| *last <= place) {
+            self.full_bytes -= bytes;
+            self.marker.after = last;
+            if self.changes.remove(&last).is_none() {
+                self.changes.insert(last, None);
+            }
+        }
+        if let Some(open) = self.open.take_if(|open| open.last() <= place) {
+            self.marker.after = open.last();
+            if self.is_open_stored {
+                self.changes.insert(open.last(), None);
+            }
+        }
+    }
+
+    /// Returns the pairs that have changed since the last call.
+    pub(crate) fn begin_checkpoint(&mut self) -> impl Iterator<Item = Pair> + Send + use<> {
+        let is_stored = std::mem::replace(&mut self.is_open_stored, true);
+        let open = self.open.as_ref().filter(|_| !is_stored).map(|it| (it.last(), Some(it.seal())));
+        let pages = std::mem::take(&mut self.changes).into_iter().chain(open);
+        let value = Some(msgpack::encode(&self.marker).into());
+        let marker = Pair { key: Bytes::from_static(&[MARKER_KEY]), value };
+        pages.map(|(last, value)| Pair { key: page::key(last).into(), value }).chain([marker])
+    }
+
+    /// Restores a page. Pages come in the order of their keys, and the last one stays open.
+    pub(crate) fn restore_page(&mut self, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
+        let page = page::last_of(key).and_then(|last| OpenPage::reopen(last, value));
+        let page = page.ok_or_else(|| RestoreError::new("a page of kept frames is malformed"))?;
+        if let Some(full) = self.open.replace(page) {
+            self.add_full(full.last(), full.bytes());
+        }
+        self.is_open_stored = true;
+        Ok(())
+    }
+}
+
+impl Marker {
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, RestoreError> {
+        msgpack::decode_all(value).map_err(|problem| {
+            RestoreError::new(format!("the start of the kept frames is malformed: {problem}"))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_replicator::GroupId;
+
+    use super::*;
+    use crate::testing::frame;
+
+    type Stored = BTreeMap<Bytes, Bytes>;
+
+    fn store(kept: &mut KeptFrames, stored: &mut Stored) {
+        for Pair { key, value } in kept.begin_checkpoint() {
+            match value {
+                Some(value) => drop(stored.insert(key, value)),
+                None => assert!(stored.remove(&key).is_some(), "{key:?} was never stored"),
+            }
+        }
+    }
+
+    fn restore(stored: &Stored) -> KeptFrames {
+        let mut kept = KeptFrames::default();
+        for (key, value) in stored {
+            match key[0] {
+                PAGE_KEY => kept.restore_page(key, value).unwrap(),
+                _ => kept.marker = Marker::decode(value).unwrap(),
+            }
+        }
+        kept
+    }
+
+    #[test]
+    fn pairs_have_the_unreleased_frames_whenever_a_node_stores_and_restarts() {
+        for seed in 0..200 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (mut steady, mut restless) = (KeptFrames::default(), KeptFrames::default());
+            let (mut stored, mut pushed, mut released) = (Stored::new(), Vec::new(), (0, 0));
+            for index in 1..=rng.u64(1..60) {
+                for slot in 0..rng.u32(..4) {
+                    let mut frame = frame(index).frame;
+                    frame.payload = vec![7; rng.usize(..=1 << rng.clone().u32(8..18))].into();
+                    steady.push((index, slot), &frame);
+                    restless.push((index, slot), &frame);
+                    pushed.push((index, slot, frame));
+                }
+                if rng.u8(..6) == 0 {
+                    let (index, slot) = (rng.u64(..=index), rng.u32(..5));
+                    let position = Position { group: GroupId::new(0), epoch: 1, index, slot };
+                    steady.release(position);
+                    restless.release(position);
+                    released = released.max((index, slot));
+                }
+                if rng.u8(..3) == 0 {
+                    store(&mut restless, &mut stored);
+                    restless = if rng.bool() { restore(&stored) } else { restless };
+                }
+                assert_eq!(steady.bytes(), restless.bytes(), "seed {seed}");
+            }
+            let mut at_once = Stored::new();
+            store(&mut steady, &mut at_once);
+            store(&mut restless, &mut stored);
+            assert!(stored == at_once, "seed {seed}");
+
+            let pages = Vec::from_iter(stored.iter().filter(|(key, _)| key[0] == PAGE_KEY));
+            assert!(pages.iter().all(|(key, _)| page::last_of(key) > Some(released)));
+            assert_eq!(steady.bytes(), pages.iter().map(|(_, it)| it.len() as u64).sum::<u64>());
+            assert!(steady.marker.after <= released, "seed {seed}");
+            pushed.retain(|(index, slot, _)| (*index, *slot) > steady.marker.after);
+            let frames = pages.iter().flat_map(|(_, value)| page::decode(value).unwrap());
+            assert!(frames.eq(pushed), "seed {seed}");
+        }
+    }
+}

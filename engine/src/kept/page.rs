@@ -1,0 +1,128 @@
+//! The stored form of consecutive frames.
+//!
+//! ```text
+//!   key:    'f', index (8), slot (4)                 of the last frame, big-endian
+//!   value:  MessagePack array 32 of [index, slot, frame], CRC-32 (4)
+//! ```
+
+use bytes::Bytes;
+use quorate_driver_api::msgpack;
+use quorate_replicator::Frame;
+use quorate_storage::Index;
+
+use super::{PAGE_KEY, Place};
+
+/// A page of several frames has at most this size, so that it fits in 64 KiB of the file. Equal
+/// checkpoints depend on it, so it must not change.
+const PAGE_BYTES: usize = 65_000;
+
+/// An array with one element. Its length is rewritten as the page grows.
+const HEAD: [u8; 5] = [0xdd, 0, 0, 0, 1];
+
+const SUM_BYTES: usize = 4;
+
+pub(super) fn key((index, slot): Place) -> Vec<u8> {
+    [&[PAGE_KEY][..], &index.to_be_bytes(), &slot.to_be_bytes()].concat()
+}
+
+/// Returns the place in the key of a page, or `None` for any other key.
+pub(super) fn last_of(key: &[u8]) -> Option<Place> {
+    let (index, slot) = key.strip_prefix(&[PAGE_KEY])?.split_first_chunk()?;
+    Some((Index::from_be_bytes(*index), u32::from_be_bytes(slot.try_into().ok()?)))
+}
+
+/// Returns the frames of a page, or `None` if it is corrupt.
+pub(super) fn decode(value: &[u8]) -> Option<Vec<(Index, u32, Frame)>> {
+    let (body, sum) = value.split_last_chunk::<SUM_BYTES>()?;
+    (crc32fast::hash(body).to_be_bytes() == *sum).then(|| msgpack::decode_all(body).ok())?
+}
+
+/// The newest page, which has at least one frame.
+pub(super) struct OpenPage {
+    last: Place,
+    body: Vec<u8>,
+}
+
+impl std::fmt::Debug for OpenPage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OpenPage").field("last", &self.last).finish_non_exhaustive()
+    }
+}
+
+impl OpenPage {
+    pub(super) fn new(place: Place, frame: &Frame) -> Self {
+        let mut body = HEAD.to_vec();
+        msgpack::append(&mut body, &(place.0, place.1, frame));
+        Self { last: place, body }
+    }
+
+    /// Continues a stored page. The digests of the checkpoint vouch for its content.
+    pub(super) fn reopen(last: Place, value: &[u8]) -> Option<Self> {
+        let (body, _) = value.split_last_chunk::<SUM_BYTES>()?;
+        (body.len() > HEAD.len()).then(|| Self { last, body: body.to_vec() })
+    }
+
+    pub(super) const fn last(&self) -> Place {
+        self.last
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        (self.body.len() + SUM_BYTES) as u64
+    }
+
+    /// Adds a frame. If it does not fit, it begins the next page, and the full one is returned.
+    pub(super) fn push(&mut self, place: Place, frame: &Frame) -> Option<Bytes> {
+        let end = self.body.len();
+        msgpack::append(&mut self.body, &(place.0, place.1, frame));
+        self.last = place;
+        if self.body.len() <= PAGE_BYTES {
+            let count = self.body[1..].first_chunk_mut().expect("a page has a head");
+            *count = (u32::from_be_bytes(*count) + 1).to_be_bytes();
+            return None;
+        }
+        let full = sealed(&self.body[..end]);
+        self.body.splice(..end, HEAD);
+        self.body.shrink_to(2 * PAGE_BYTES);
+        Some(full)
+    }
+
+    /// Returns the value of the page as it is now.
+    pub(super) fn seal(&self) -> Bytes {
+        sealed(&self.body)
+    }
+}
+
+fn sealed(body: &[u8]) -> Bytes {
+    [body, &crc32fast::hash(body).to_be_bytes()].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_replicator::{FrameId, SessionId, ShardKey};
+
+    use super::*;
+
+    fn page() -> Bytes {
+        let id = FrameId { session: SessionId::from_bytes([9; 16]), serial: 3 };
+        let frame = Frame::new(id, ShardKey::new("o", "n").unwrap(), "hi");
+        let mut page = OpenPage::new((7, 0), &frame);
+        assert_eq!(page.push((300, 2), &frame), None);
+        page.seal()
+    }
+
+    #[test]
+    fn stored_form_stays() {
+        assert_eq!(key((300, 2)), b"f\0\0\0\0\0\0\x01\x2c\0\0\0\x02");
+        assert_eq!(page().escape_ascii().to_string(), r"GOLDEN");
+    }
+
+    #[test]
+    fn each_flipped_bit_is_noticed() {
+        assert_eq!(decode(&page()).unwrap().len(), 2);
+        for bit in 0..page().len() * 8 {
+            let mut value = page().to_vec();
+            value[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&value), None, "bit {bit}");
+        }
+    }
+}

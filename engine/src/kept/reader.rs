@@ -1,0 +1,80 @@
+//! Reads kept frames from a stored checkpoint, on a thread of the shell.
+
+use std::ops::Bound;
+
+use quorate_replicator::{Frame, RestoreError, planted};
+use quorate_storage::{CheckpointError, CheckpointStore, Index, Pin};
+
+use super::{MARKER_KEY, Marker, Place, page};
+use crate::effects::{Fetch, Fetched};
+use crate::state::checkpoint_accepted;
+use crate::subscriptions::CHUNK_FRAMES_MAX;
+
+/// What the newest checkpoint has for a subscriber.
+#[derive(Debug, Default)]
+pub struct KeptRead {
+    /// The index of the checkpoint, or 0 if there is none.
+    pub(crate) checkpoint: Index,
+    /// The next frames, and the place up to which no other follows the subscriber's. `None` if the
+    /// checkpoint lacks frames that the subscriber needs.
+    pub(crate) next: Option<(Vec<(Index, u32, Frame)>, Place)>,
+}
+
+/// Why kept frames cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum KeptReadError {
+    /// The file is unreadable or corrupt.
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+    /// The metadata of the checkpoint is malformed.
+    #[error(transparent)]
+    Metadata(#[from] RestoreError),
+}
+
+impl Fetch {
+    /// Serves a fetch for [`FetchFor::Kept`](crate::FetchFor::Kept), whose field is `slot`. The pin
+    /// lasts only for this call, so a stalled subscriber holds no checkpoint.
+    pub fn read_kept(&self, store: &CheckpointStore, slot: u32) -> Fetched {
+        let read = || match store.pin()? {
+            Some(pin) => read(&pin, (self.range.start, slot), self.bytes_max),
+            None => Ok(KeptRead::default()),
+        };
+        loop {
+            match read() {
+                // The store has a newer checkpoint.
+                Err(KeptReadError::Checkpoint(CheckpointError::Revoked)) => {}
+                read => return Fetched::Kept(read),
+            }
+        }
+    }
+}
+
+fn read(pin: &Pin, after: Place, bytes_max: usize) -> Result<KeptRead, KeptReadError> {
+    let first_pair = |from| pin.read_host(from, 1, usize::MAX).map(|mut pairs| pairs.pop());
+    let checkpoint = pin.meta().index;
+    let kept_after = match first_pair(Bound::Included(&[MARKER_KEY][..]))? {
+        Some((key, value)) if key == [MARKER_KEY][..] => Marker::decode(&value)?.after,
+        _ => checkpoint_accepted(&pin.meta().position)?,
+    };
+    if after < kept_after {
+        return Ok(KeptRead { checkpoint, next: None });
+    }
+    let (mut frames, mut bytes, mut key) = (Vec::new(), 0, page::key(after));
+    let reached = loop {
+        let pair = pin.read_host(Bound::Excluded(&key), 1, usize::MAX)?.pop();
+        let Some((next, value)) = pair.filter(|(key, _)| page::last_of(key).is_some()) else {
+            let end = (checkpoint, u32::MAX);
+            planted!(KeptEndsLate, end = (checkpoint + 1, u32::MAX));
+            break end;
+        };
+        let page = page::decode(&value).ok_or_else(|| pin.damaged())?;
+        frames.extend(page.into_iter().filter(|(index, slot, _)| (*index, *slot) > after));
+        (bytes, key) = (bytes + value.len(), next.into());
+        if bytes >= bytes_max || frames.len() >= CHUNK_FRAMES_MAX {
+            frames.truncate(CHUNK_FRAMES_MAX);
+            let (index, slot, _) = frames.last().ok_or_else(|| pin.damaged())?;
+            break (*index, *slot);
+        }
+    };
+    Ok(KeptRead { checkpoint, next: Some((frames, reached)) })
+}

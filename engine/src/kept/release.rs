@@ -1,0 +1,38 @@
+//! The frame that carries a release through the log.
+
+use bytes::Bytes;
+use quorate_driver_api::msgpack;
+use quorate_replicator::limits::SYSTEM_ORG;
+use quorate_replicator::{Frame, Position};
+
+/// The beginning of the payload. It is stored, so it must not change.
+const MAGIC: &[u8] = b"\xc1quorate release\0";
+
+/// Returns the payload that releases the kept frames up to `position`. Propose it to a namespace of
+/// the organisation `quorate` in the group of that position.
+pub fn release_payload(position: Position) -> Bytes {
+    [MAGIC, &msgpack::encode(&position)].concat().into()
+}
+
+/// Returns the position that `frame` releases, or `None` for an ordinary frame.
+#[inline]
+pub(crate) fn released_by(frame: &Frame) -> Option<Position> {
+    let position = frame.payload.strip_prefix(MAGIC).filter(|_| frame.shard.org() == SYSTEM_ORG)?;
+    msgpack::decode_all(position).ok()
+}
+
+/// Why a group refuses a release.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum ReleaseRefusal {
+    /// The history hash covers this text, so it must not change.
+    #[error(
+        "{0} is not in the history of this cluster; release a cursor that a handler has got from \
+         this cluster since its last restore"
+    )]
+    Unknown(Position),
+    #[error(
+        "the cluster keeps no frames before protocol version 7; upgrade all nodes, and unset \
+         their node.protocol_max"
+    )]
+    NotKeeping,
+}

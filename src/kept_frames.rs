@@ -1,0 +1,54 @@
+//! Describes the problems of a node that keeps frames until the program releases them.
+
+use quorate_replicator::limits::KEPT_IN_MEMORY_BYTES_MAX;
+use quorate_replicator::{Durability, Metrics, Status};
+
+/// From this size on, the program has probably forgotten to release frames.
+const FORGOTTEN_BYTES: u64 = 1 << 30;
+
+/// Fewer frames are not why a disk is full.
+const NEGLIGIBLE_BYTES: u64 = 1 << 20;
+
+/// Returns the message of the problem `frames_unreleased`, if the node has it.
+pub(crate) fn unreleased(status: &Status, metrics: &Metrics) -> Option<String> {
+    let sizes = || metrics.groups.iter().map(|group| group.kept_bytes);
+    let (all, largest) = (sizes().sum::<u64>(), sizes().max()?);
+    if status.durability == Durability::Memory && largest >= KEPT_IN_MEMORY_BYTES_MAX / 5 * 4 {
+        let (mib, limit) = (largest >> 20, KEPT_IN_MEMORY_BYTES_MAX >> 20);
+        return Some(format!("a group keeps {mib} MiB of frames in memory, and may keep {limit}"));
+    }
+    let is_full = metrics.space.missing_bytes > 0 || metrics.full_voter.is_some();
+    let threshold = if is_full { NEGLIGIBLE_BYTES } else { FORGOTTEN_BYTES };
+    (all >= threshold).then(|| format!("{} MiB of frames are not released", all >> 20))
+}
+
+/// Returns the message of the problem `frames_not_kept`, if the node has it.
+pub(crate) fn not_kept(metrics: &Metrics) -> Option<String> {
+    let message = "the cluster keeps frames only in its log, until it has protocol version 7";
+    metrics.groups.iter().any(|group| group.drops_frames).then(|| message.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_replicator::{GroupMetrics, Health, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn frames_are_a_problem_if_they_are_many_or_fill_the_node() {
+        for (durability, mib, missing_bytes, is_problem) in [
+            (Durability::Disk, 511, 0, false),
+            (Durability::Disk, 512, 0, true),
+            (Durability::Disk, 1, 1, true),
+            (Durability::Disk, 0, 1, false),
+            (Durability::Memory, 204, 0, false),
+            (Durability::Memory, 205, 0, true),
+        ] {
+            let status = Status::new(NodeId::new(1), "raft", durability, Health::Ready);
+            let (mut metrics, mut group) = (Metrics::default(), GroupMetrics::default());
+            (group.kept_bytes, metrics.space.missing_bytes) = (mib << 20, missing_bytes);
+            metrics.groups = vec![group; 2];
+            assert_eq!(unreleased(&status, &metrics).is_some(), is_problem, "{mib} MiB");
+        }
+    }
+}
