@@ -166,10 +166,10 @@ mod error;
 mod forming;
 #[cfg(all(feature = "hosted", feature = "quic"))]
 mod found_cluster;
+mod kept_frames;
 mod leadership;
 #[cfg(feature = "quic")]
 mod life;
-mod kept_frames;
 mod measurement;
 #[cfg(feature = "quic")]
 mod network;

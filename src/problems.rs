@@ -16,9 +16,9 @@ use quorate_replicator::limits::SESSIONS_MAX;
 use quorate_replicator::{Backend, BackupMetrics, Metrics, Problem, Status, Transport, Voting};
 use quorate_shard::{Shards, StateLimit};
 
-use crate::{disk_shortage, kept_frames};
 use crate::measurement::Sources;
 use crate::problem_kind::ProblemKind;
+use crate::{disk_shortage, kept_frames};
 
 /// From this share of a limit on, a group is near it.
 const NEAR_PERCENT: u128 = 80;

@@ -105,12 +105,18 @@ fn codec(criterion: &mut Criterion) {
         let frames: Vec<_> =
             frames(1, 1024, &payload).into_iter().map(|hashed| hashed.frame).collect();
         let mut encoder = BatchEncoder::default();
-        let encoded = encoder.encode(ProtocolVersion::newest_for(false), &head, None, frames.iter());
+        let encoded =
+            encoder.encode(ProtocolVersion::newest_for(false), &head, None, frames.iter());
         let id = |name: &str| BenchmarkId::new(name, format!("frames=1024 bytes={bytes}"));
         group.throughput(Throughput::Elements(1024));
         group.bench_function(id("encode"), |b| {
             b.iter(|| {
-                encoder.encode(ProtocolVersion::newest_for(false), &head, None, black_box(&frames).iter())
+                encoder.encode(
+                    ProtocolVersion::newest_for(false),
+                    &head,
+                    None,
+                    black_box(&frames).iter(),
+                )
             });
         });
         group.bench_function(id("decode"), |b| {

@@ -62,8 +62,8 @@ use crate::peers::request_tag::RequestTag;
 use crate::state::apply::{Applied, ApplyError, apply};
 use crate::state::{GroupState, StateCheckpoint};
 use crate::status::Status;
-use crate::subscriptions::{Retained, Subscriptions};
 use crate::subscriptions::output::SubscriptionEndReason;
+use crate::subscriptions::{Retained, Subscriptions};
 use crate::time::deadline::sooner;
 use crate::time::group_clock::GroupClock;
 

@@ -183,8 +183,8 @@ mod tests {
             let (mut stored, mut pushed, mut released) = (Stored::new(), Vec::new(), (0, 0));
             for index in 1..=rng.u64(1..60) {
                 for slot in 0..rng.u32(..4) {
-                    let mut frame = frame(index).frame;
-                    frame.payload = vec![7; rng.usize(..=1 << rng.clone().u32(8..18))].into();
+                    let (mut frame, size_max) = (frame(slot).frame, 1 << rng.u32(8..18));
+                    frame.payload = vec![7; rng.usize(..=size_max)].into();
                     steady.push((index, slot), &frame);
                     restless.push((index, slot), &frame);
                     pushed.push((index, slot, frame));

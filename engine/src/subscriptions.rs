@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_replicator::planted;
-use quorate_replicator::{Accepted, BatchFrame, Cursor, Frame, GroupId, Position, Scope, SubscribeError};
+use quorate_replicator::{
+    Accepted, BatchFrame, Cursor, Frame, GroupId, Position, Scope, SubscribeError,
+};
 use quorate_storage::{Entry, Index};
 
 use crate::effects::{Fetch, FetchFor, Fetched};
@@ -213,7 +215,12 @@ impl Subscriptions {
         }
     }
 
-    fn serve_once(&mut self, retained: &Retained<'_>, chunks: &mut Vec<Chunk>, fetches: &mut Vec<Fetch>) {
+    fn serve_once(
+        &mut self,
+        retained: &Retained<'_>,
+        chunks: &mut Vec<Chunk>,
+        fetches: &mut Vec<Fetch>,
+    ) {
         let Position { epoch, index: applied, .. } = retained.state.position();
         let first_recent = self.recent.front().map(|batch| batch.index);
         let (group, recent) = (self.group, &self.recent);
@@ -223,7 +230,9 @@ impl Subscriptions {
                 let reached = retained.state.position_at(subscriber.cursor);
                 chunks.push(Chunk { subscription: *id, frames: Vec::new(), reached });
             }
-            if !matches!(subscriber.state, State::Ready | State::Behind) || subscriber.cursor >= (applied, u32::MAX) {
+            if !matches!(subscriber.state, State::Ready | State::Behind)
+                || subscriber.cursor >= (applied, u32::MAX)
+            {
                 continue;
             }
             // Reread a partly delivered batch. Its delivered frames are filtered out later.
@@ -368,7 +377,8 @@ impl Subscriber {
         reached: Place,
         state: &GroupState,
     ) -> Chunk {
-        let accepted = |(index, slot, frame)| Accepted { position: state.position_at((index, slot)), frame };
+        let accepted =
+            |(index, slot, frame)| Accepted { position: state.position_at((index, slot)), frame };
         let is_wanted = |it: &Accepted| self.scope.holds(it.position.group, &it.frame.shard);
         let frames = Vec::from_iter(kept.into_iter().map(accepted).filter(is_wanted));
         self.cursor = reached;

@@ -63,6 +63,8 @@ mod coverage;
 mod damage;
 mod flag;
 mod follower;
+#[cfg(feature = "cli")]
+mod frames;
 mod lies;
 #[cfg(feature = "cli")]
 mod links;
@@ -118,6 +120,7 @@ pub use {
 #[doc(hidden)]
 pub use {
     damage::run_damage,
+    frames::run_frames,
     links::run_links,
     mistakes::run_mistakes,
     moves::{MovesReport, run_groups, run_moves},

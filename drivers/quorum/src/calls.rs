@@ -142,7 +142,12 @@ mod tests {
         let batch = |frames: &[Frame]| {
             let witness = HistoryHash { index: 0, history: [0; 32] };
             let head = BatchHead { log_time: LogTime::ZERO, witness };
-            BatchEncoder::default().encode(ProtocolVersion::newest_for(false), &head, None, frames.iter())
+            BatchEncoder::default().encode(
+                ProtocolVersion::newest_for(false),
+                &head,
+                None,
+                frames.iter(),
+            )
         };
         let mut frames: Vec<_> = ["a", "b", "c", "d"].map(call).into();
         assert!(calls.verify_batch(&batch(&frames)));

@@ -2,7 +2,8 @@
 
 use quorate_driver_api::{DecodedBatch, ProtocolVersion};
 use quorate_replicator::limits::{
-    KEPT_IN_MEMORY_BYTES_MAX, PROPOSE_MANY_MAX, RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX,
+    KEPT_IN_MEMORY_BYTES_MAX, PROPOSE_MANY_MAX, RUN_BYTES_MAX, RUN_FRAMES_MAX,
+    RUN_SIGNATURE_BYTES_MAX,
 };
 use quorate_replicator::{
     Frame, FrameRole, GroupId, ProposeError, ReadError, Resource, SubscribeError,

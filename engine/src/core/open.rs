@@ -1,7 +1,9 @@
 //! Builds the parts of a core from stored data.
 
 use bytes::Bytes;
-use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output, batch_protocol};
+use quorate_driver_api::{
+    BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output, batch_protocol,
+};
 use quorate_replicator::{OpenError, Tolerance};
 use quorate_storage::{Body, Entry};
 
@@ -83,7 +85,8 @@ impl<C: Responders> HostCore<C> {
             Body::Frames(bytes) => batch_protocol(bytes).is_none_or(legacy::lacks_kept_frames),
             _ => false,
         };
-        let may_be_new = !state.has_batches() && !is_state_lost && !log.entries.iter().any(is_older);
+        let may_be_new =
+            !state.has_batches() && !is_state_lost && !log.entries.iter().any(is_older);
         let mut batcher = Batcher::new(&config);
         batcher.upgrade.fit(keeps_frames, may_be_new);
 

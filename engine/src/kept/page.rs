@@ -52,7 +52,7 @@ impl std::fmt::Debug for OpenPage {
 impl OpenPage {
     pub(super) fn new(place: Place, frame: &Frame) -> Self {
         let mut body = HEAD.to_vec();
-        msgpack::append(&mut body, &(place.0, place.1, frame));
+        append(&mut body, place, frame);
         Self { last: place, body }
     }
 
@@ -73,7 +73,7 @@ impl OpenPage {
     /// Adds a frame. If it does not fit, it begins the next page, and the full one is returned.
     pub(super) fn push(&mut self, place: Place, frame: &Frame) -> Option<Bytes> {
         let end = self.body.len();
-        msgpack::append(&mut self.body, &(place.0, place.1, frame));
+        append(&mut self.body, place, frame);
         self.last = place;
         if self.body.len() <= PAGE_BYTES {
             let count = self.body[1..].first_chunk_mut().expect("a page has a head");
@@ -92,28 +92,41 @@ impl OpenPage {
     }
 }
 
+fn append(body: &mut Vec<u8>, (index, slot): Place, frame: &Frame) {
+    if frame.shard.address().is_none() {
+        return msgpack::append(body, &(index, slot, frame));
+    }
+    // A batch has no addresses, so only the node that proposed the frame knows this one.
+    let mut frame = frame.clone();
+    frame.shard.clear_address();
+    msgpack::append(body, &(index, slot, frame));
+}
+
 fn sealed(body: &[u8]) -> Bytes {
     [body, &crc32fast::hash(body).to_be_bytes()].concat().into()
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_replicator::{FrameId, SessionId, ShardKey};
+    use quorate_replicator::{FrameId, GroupId, SessionId, ShardKey};
 
     use super::*;
 
     fn page() -> Bytes {
-        let id = FrameId { session: SessionId::from_bytes([9; 16]), serial: 3 };
+        let id = FrameId { session: SessionId::new([9; 16]), serial: 3 };
         let frame = Frame::new(id, ShardKey::new("o", "n").unwrap(), "hi");
+        let addressed = Frame { shard: frame.shard.in_group(GroupId::new(1)), ..frame.clone() };
         let mut page = OpenPage::new((7, 0), &frame);
-        assert_eq!(page.push((300, 2), &frame), None);
+        assert_eq!(page.push((300, 2), &addressed), None);
         page.seal()
     }
 
     #[test]
     fn stored_form_stays() {
         assert_eq!(key((300, 2)), b"f\0\0\0\0\0\0\x01\x2c\0\0\0\x02");
-        assert_eq!(page().escape_ascii().to_string(), r"GOLDEN");
+        let frame = [&b"\x95\x92\xc4\x10"[..], &[9; 16], b"\x03\0\xa3o/n\xc4\x02hi\xc0"].concat();
+        let parts = [&b"\xdd\0\0\0\x02\x93\x07\0"[..], &frame, b"\x93\xcd\x01\x2c\x02", &frame];
+        assert_eq!(page(), [&parts.concat()[..], b"\x31\xdf\x1a\x74"].concat());
     }
 
     #[test]

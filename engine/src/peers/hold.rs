@@ -36,7 +36,9 @@ impl fmt::Display for Cause {
         };
         write!(f, "this node takes no writes until all members support protocol version {needed}")?;
         let node = match self {
-            Self::Old(node, version, _) => write!(f, ", but {node} has {version}").map(|()| node)?,
+            Self::Old(node, version, _) => {
+                write!(f, ", but {node} has {version}").map(|()| node)?
+            }
             Self::Silent(node) => write!(f, ", but {node} has announced none").map(|()| node)?,
             Self::FirstGroup => return write!(f, "; the status names the member to upgrade"),
         };
@@ -104,9 +106,11 @@ impl Hold {
         // A liar must not keep a new cluster from starting, and founders need no wait.
         let believes_peers = group.has_batches || !group.may_members_lie;
         members.into_iter().filter_map(move |node| match *self.peers.get(&node)? {
-            it @ Some(version) => {
-                (believes_peers && self.is_old(it)).then_some(Cause::Old(node, version, self.oldest))
-            }
+            it @ Some(version) => (believes_peers && self.is_old(it)).then_some(Cause::Old(
+                node,
+                version,
+                self.oldest,
+            )),
             None => group.has_batches.then_some(Cause::Silent(node)),
         })
     }

@@ -43,7 +43,8 @@ impl GroupState {
         let Some(position) = self.keeps_frames.then(|| released_by(frame)).flatten() else {
             return Ok(());
         };
-        let is_reached = |Position { group, index, .. }| group == self.group && index <= self.applied();
+        let is_reached =
+            |Position { group, index, .. }| group == self.group && index <= self.applied();
         match self.kept {
             None => Err(ReleaseRefusal::NotKeeping),
             Some(_) if is_reached(position) && self.place_of(position).is_some() => Ok(()),

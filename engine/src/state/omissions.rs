@@ -23,9 +23,17 @@ pub(crate) fn is_void(omitted: &[u32], slot: u32) -> bool {
 
 impl GroupState {
     /// Records the batch that was just applied. The slots of its `releases` are void.
-    pub(super) fn record_omissions(&mut self, index: Index, fresh: &[BatchFrame], releases: &[u32]) {
+    pub(super) fn record_omissions(
+        &mut self,
+        index: Index,
+        fresh: &[BatchFrame],
+        releases: &[u32],
+    ) {
         planted!(SkipsForgotten, return);
-        if fresh.len() == self.frame_outcomes.len() && self.outcomes.voids().is_empty() && releases.is_empty() {
+        if fresh.len() == self.frame_outcomes.len()
+            && self.outcomes.voids().is_empty()
+            && releases.is_empty()
+        {
             return;
         }
         let omitted = (0..)

@@ -79,7 +79,8 @@ impl Offline<'_> {
         accepted: Option<&str>,
     ) -> Result<RestoreReport, OpenError> {
         let identity = self.restored_identity(input.head)?;
-        let disk = Arc::new(RealDisk::new(&self.env.data_dir));
+        let real = || Arc::new(RealDisk::new(&self.env.data_dir)) as _;
+        let disk = self.config.disk.clone().unwrap_or_else(real);
         let lock = DataDir::lock_empty(disk, &identity, self.random()?);
         let lock = lock.map_err(|error| self.unusable(&error))?;
         match self.fill(lock.pending(), input, accepted) {

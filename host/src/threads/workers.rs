@@ -10,7 +10,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_engine::{
-    CheckpointJob, Fetch, FetchFor, Fetched, RecoveredCheckpoint, catch_panic, store_export, store_position,
+    CheckpointJob, Fetch, FetchFor, Fetched, RecoveredCheckpoint, catch_panic, store_export,
+    store_position,
 };
 use quorate_replicator::own_disk::Export;
 use quorate_replicator::{Backoff, GroupId};

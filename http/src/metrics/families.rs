@@ -207,6 +207,11 @@ impl Scrape {
             "Reads that await their barrier.",
             self.measured(|group| group.pending_reads),
         )?;
+        to.gauges(
+            "quorate_group_kept_bytes",
+            "The size of the frames that `Stateless` keeps until they are released.",
+            self.measured(|group| group.kept_bytes),
+        )?;
         to.gauges("quorate_group_sessions", "Live sessions.", self.statuses(|it| it.sessions))?;
         to.gauges(
             "quorate_group_subscriptions",

@@ -57,6 +57,8 @@ pub enum Subject {
     Damage,
     /// Validators with damaged files.
     ValidatorDamage,
+    /// Raft nodes that keep frames.
+    Frames,
 }
 
 macro_rules! bugs {
@@ -129,6 +131,10 @@ bugs! {
         "a restart forgets the time since the last write";
     SentOnTooFar, "sent-on-too-far", Cluster,
         "a subscriber must resume from the checkpoint although the log still has its frames";
+    KeptEndsLate, "kept-ends-late", Frames,
+        "a read of kept frames claims to cover the batch after the checkpoint";
+    LogResumesEarly, "log-resumes-early", Frames,
+        "after the kept frames, a subscriber reads the last of their batches again";
     LogTimeBack, "log-time-back", Cluster, "log time follows the clock of the proposer";
     LogTimeNotRestored, "log-time-not-restored", Local,
         "log time is not restored from a checkpoint";

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use quorate_engine::release_payload;
 use quorate_replicator::{
     AdminError, Backend as _, BackendExt as _, Consistency, Cursor, Error, ErrorKind, Session,
-    ShardKey,
+    ShardKey, join_unordered,
 };
 
 use super::HostNode;
@@ -29,7 +28,7 @@ impl HostNode {
         let session = Session::new(this).map_err(|error| refused(error.to_string()))?;
         let (call, shards) = (self.begin_call(within), self.shard_of_each_group());
         let releases = shards.iter().map(|shard| self.release_in(shard, cursor, &session, call));
-        let outcomes = join_all(releases).await;
+        let outcomes = join_unordered(releases.collect()).await;
         outcomes.into_iter().collect::<Result<(), _>>().map_err(|error| match error.kind() {
             ErrorKind::Invalid => refused(error.to_string()),
             _ => AdminError::Unfinished { reason: error.to_string() },

@@ -24,6 +24,7 @@ pub(crate) enum Trouble {
     SlowLinks,
     SlowDisks,
     SmallVolumes,
+    LaggingHandlers,
 }
 
 impl Kind {
@@ -41,6 +42,7 @@ impl Kind {
             all.extend(workloads.map(|&workload| Self { workload, ..plain }));
             let with = |trouble| Self { trouble: Some(trouble), ..plain };
             all.extend([Trouble::Mistakes, Trouble::Damage, Trouble::SmallVolumes].map(with));
+            all.push(with(Trouble::LaggingHandlers));
             if driver != DriverName::Local {
                 all.extend([Trouble::SlowLinks, Trouble::SlowDisks].map(with));
             }
@@ -75,6 +77,7 @@ impl fmt::Display for Kind {
             Some(Trouble::SlowLinks) => " --links",
             Some(Trouble::SlowDisks) => " --slow-disks",
             Some(Trouble::SmallVolumes) => " --volumes",
+            Some(Trouble::LaggingHandlers) => " --frames",
         })?;
         if self.workload != Workload::Keys {
             write!(f, " --workload {}", self.workload.name())?;

@@ -61,6 +61,10 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
     #[arg(conflicts_with_all = ["mistakes", "damage", "links", "volumes", "search"])]
     slow_disks: bool,
+    /// Run whole nodes with `Stateless`, whose handlers lag
+    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario", "slow_disks"])]
+    #[arg(conflicts_with_all = ["mistakes", "damage", "links", "volumes", "search"])]
+    frames: bool,
     /// The scenario to run; by default each seed picks one. Quorum driver only.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
@@ -114,6 +118,7 @@ impl Arguments {
             (self.links, Trouble::SlowLinks),
             (self.volumes, Trouble::SmallVolumes),
             (self.slow_disks, Trouble::SlowDisks),
+            (self.frames, Trouble::LaggingHandlers),
         ];
         let trouble = flags.into_iter().find_map(|(is_set, trouble)| is_set.then_some(trouble));
         Kind { driver, scenario, workload, trouble }

@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use quorate_planted::{Bug, Planted, Subject};
 use quorate_sim::{
     Driver, QuorumSubject, RaftSubject, Scenario, Violation, Workload, run, run_cluster,
-    run_cluster_with, run_damage, run_mistakes, run_with,
+    run_cluster_with, run_damage, run_frames, run_mistakes, run_with,
 };
 
 use crate::panics::caught;
@@ -115,6 +115,7 @@ fn find(bug: Bug, subject: Subject, hint: Option<u64>) -> Found {
             Subject::ValidatorMistakes => run_mistakes(Driver::Quorum, seed, &mut |_| {}).err(),
             Subject::Damage => run_damage(Driver::Raft, seed, &mut |_| {}).err(),
             Subject::ValidatorDamage => run_damage(Driver::Quorum, seed, &mut |_| {}).err(),
+            Subject::Frames => run_frames(Driver::Raft, seed, &mut |_| {}).err(),
             Subject::Moves => quorate_sim::run_moves(seed, &mut |_| {}).err(),
             Subject::Validators(scenario) => {
                 run_cluster(&QuorumSubject::new(Some(scenario_of(scenario))), seed, None).err()
@@ -149,7 +150,7 @@ fn first_of(bug: Bug, subject: Subject) -> u64 {
         (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,
         (_, Subject::LocalDatabase | Subject::Databases | Subject::Forming) => 0,
         (_, Subject::Mistakes | Subject::ValidatorMistakes) => 0,
-        (_, Subject::Damage | Subject::ValidatorDamage) => 0,
+        (_, Subject::Damage | Subject::ValidatorDamage | Subject::Frames) => 0,
         (_, Subject::Cluster | Subject::Validators(_)) => 600,
     }
 }
@@ -167,6 +168,7 @@ fn describe(subject: Subject) -> String {
         Subject::Damage => "cluster, damage".to_owned(),
         Subject::ValidatorMistakes => "validators, mistakes".to_owned(),
         Subject::ValidatorDamage => "validators, damage".to_owned(),
+        Subject::Frames => "cluster, frames".to_owned(),
         Subject::Moves => "moves".to_owned(),
         Subject::Validators(scenario) => format!("validators, `{scenario}`"),
     }
