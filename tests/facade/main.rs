@@ -26,6 +26,8 @@ mod forming;
 mod found_cluster;
 #[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
 mod frames;
+#[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
+mod kept_frames;
 mod moves;
 mod open;
 #[cfg(all(feature = "raft", feature = "quic"))]
