@@ -558,7 +558,8 @@ impl CheckpointStore {
             if all < COMPACT_BYTES_MIN || live > all / 2 {
                 break;
             }
-            if !self.first_error.run("compact a checkpoint", || Ok(database.compact()?))? {
+            let compact = || Ok(database.compact(redb::CompactionMode::Balanced)?);
+            if !self.first_error.run("compact a checkpoint", compact)? {
                 break;
             }
             compacted = true;

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use crate::DiskFile;
 
@@ -46,33 +46,33 @@ impl FileBackend {
 }
 
 impl StorageBackend for FileBackend {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.file.len()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read_at(offset, out).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => beyond_the_end(),
-            _ => error,
+            io::ErrorKind::UnexpectedEof => beyond_the_end().into(),
+            _ => error.into(),
         })
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.check()?;
-        self.file.set_len(len)
+        Ok(self.file.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.check()?;
         self.unsynced.store(0, Ordering::Relaxed);
         // A failed sync loses data, even on a full disk, so the error must not look retryable.
         self.file.sync().map_err(|error| {
             self.sync_failed.store(true, Ordering::Relaxed);
-            io::Error::other(format!("sync failed: {error}"))
+            io::Error::other(format!("sync failed: {error}")).into()
         })
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check()?;
         self.file.write_at(offset, data)?;
         let bytes = data.len() as u64;
@@ -137,14 +137,14 @@ fn pages(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
 }
 
 impl StorageBackend for OverlayBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.with(|overlay| overlay.len))
     }
 
-    fn read(&self, offset: u64, mut out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, mut out: &mut [u8]) -> Result<(), BackendError> {
         self.with(|overlay| {
             if offset + out.len() as u64 > overlay.len {
-                return Err(beyond_the_end());
+                return Err(beyond_the_end().into());
             }
             for (page, from, bytes) in pages(offset, out.len()) {
                 let (now, rest) = std::mem::take(&mut out).split_at_mut(bytes);
@@ -164,7 +164,7 @@ impl StorageBackend for OverlayBackend {
         })
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.with(|overlay| {
             if len < overlay.len {
                 overlay.file_len = overlay.file_len.min(len);
@@ -179,11 +179,11 @@ impl StorageBackend for OverlayBackend {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, mut data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, mut data: &[u8]) -> Result<(), BackendError> {
         let end = offset + data.len() as u64;
         self.with(|overlay| {
             for (page, from, bytes) in pages(offset, data.len()) {

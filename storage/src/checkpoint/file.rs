@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use redb::{Builder, ReadableDatabase};
+use redb::{Builder, ReadableDatabase, ReadableTable as _};
 
 use super::backend::{FileBackend, OverlayBackend};
 use super::database::Database;

@@ -4,7 +4,9 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata as _};
+use redb::{
+    AccessGuard, ReadOnlyTable, ReadableDatabase, ReadableTable as _, ReadableTableMetadata as _,
+};
 
 use super::database::Database;
 use super::error::{CheckpointError, WRONG_PAIRS};
@@ -251,7 +253,7 @@ impl Pin {
         first_error.check()?;
         first_error.run("read a checkpoint", || {
             let mut last: Option<AccessGuard<'_, &[u8]>> = None;
-            for pair in table.range::<&[u8]>((from, Bound::Unbounded))? {
+            for pair in table.range((from, Bound::Unbounded))? {
                 let (key, value) = pair?;
                 // Corrupt pages can yield keys in any order. A reader that resumes from the last
                 // key would then never finish.
