@@ -19,8 +19,8 @@ impl Digest {
 
     pub(super) fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for (to, limb) in bytes.chunks_exact_mut(8).zip(self.limbs) {
-            to.copy_from_slice(&limb.to_le_bytes());
+        for (to, limb) in bytes.as_chunks_mut().0.iter_mut().zip(self.limbs) {
+            *to = limb.to_le_bytes();
         }
         bytes
     }

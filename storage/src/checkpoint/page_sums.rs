@@ -41,7 +41,7 @@ impl PageSums {
         if !offset.is_multiple_of(PAGE_BYTES as u64) {
             return Ok(());
         }
-        for (page, bytes) in (page_of(offset)..).zip(bytes.chunks_exact(PAGE_BYTES)) {
+        for (page, bytes) in (page_of(offset)..).zip(bytes.as_chunks::<PAGE_BYTES>().0) {
             let (sum, mut sums) = (crc32fast::hash(bytes), self.lock());
             if sums.len() <= page {
                 sums.resize(page + 1, UNKNOWN);
