@@ -4,13 +4,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use quorate::builtin::{SwitchOptions, drivers};
-use quorate::{
-    Config, Cursor, ErrorKind, Node, Position, Scope, ShardKey, Stateless, SubscribeError,
-};
+use quorate::{Config, Cursor, ErrorKind, Node, Position, Scope, ShardKey, Stateless};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn tasks() -> ShardKey {
+pub(crate) fn tasks() -> ShardKey {
     ShardKey::new("acme", "tasks").unwrap()
 }
 
@@ -22,13 +20,13 @@ pub(crate) async fn accept<S>(node: &Node<S>, shard: &ShardKey, payload: &[u8]) 
     accepted.await.unwrap().position
 }
 
-fn durable(directory: &tempfile::TempDir) -> Config {
+pub(crate) fn durable(directory: &tempfile::TempDir) -> Config {
     let mut config = Config::in_dir(directory.path().join("data"));
     (config.log.segment_bytes, config.log.spares) = (8 << 20, 1);
     config
 }
 
-fn switch(config: &mut Config, to: &str, options: &SwitchOptions) {
+pub(crate) fn switch(config: &mut Config, to: &str, options: &SwitchOptions) {
     drivers().switch(config, to, options, Some(&|_| Box::new(Stateless))).unwrap();
     config.driver.kind = to.into();
 }
@@ -81,8 +79,6 @@ async fn groups_without_frames_need_no_position_after_a_switch() {
     });
     subscribed.await.unwrap().wait_handled(next).await.unwrap();
     assert_eq!(Vec::from_iter(handled.try_iter()), [next]);
-    let lacking = node.subscribe(Scope::All, Cursor::beginning(), |_, _| Ok(())).await;
-    assert!(matches!(lacking, Err(SubscribeError::Compacted { .. })), "{lacking:?}");
     node.close().await.unwrap();
 }
 

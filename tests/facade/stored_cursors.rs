@@ -2,7 +2,8 @@
 //! correctly reports lost frames.
 //!
 //! A seed draws writes, trims, restarts and pauses of subscribers. One node first switches between
-//! the drivers. It then grows into a Raft cluster, whose members catch up from snapshots.
+//! the drivers. It then grows into a Raft cluster, whose members catch up from snapshots. At
+//! protocol version 6 only the log has the frames, as with any state machine but `Stateless`.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -118,6 +119,7 @@ struct Run {
     rng: Rng,
     directory: tempfile::TempDir,
     driver: &'static str,
+    protocol: u8,
     /// `None` while there is one node.
     hub: Option<MemoryHub>,
     history: Option<HistoryId>,
@@ -126,7 +128,7 @@ struct Run {
 }
 
 impl Run {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, protocol: u8) -> Self {
         let quiet = Scope::Shard(ShardKey::new("quiet", "0").unwrap());
         let scopes = [Scope::All, Scope::All, Scope::Org("quiet".into()), quiet];
         let subscribers = scopes.map(|scope| Subscriber {
@@ -140,6 +142,7 @@ impl Run {
             rng: Rng::with_seed(seed),
             directory: tempfile::tempdir().unwrap(),
             driver: "local",
+            protocol,
             hub: None,
             history: None,
             accepted: Vec::new(),
@@ -150,6 +153,7 @@ impl Run {
     fn config(&self, id: u64) -> Config {
         let mut config = Config::from_toml(SETTINGS).unwrap();
         (config.node.id, config.driver.kind) = (id, self.driver.into());
+        config.node.protocol_max = self.protocol;
         config.node.data_dir = self.directory.path().join(id.to_string());
         config
     }
@@ -251,7 +255,7 @@ async fn stored_cursor_yields_each_frame_once_or_a_true_error() {
     let mut all_lost = 0;
     for seed in 0..budget(1, 4, 40) {
         println!("seed {seed}");
-        let mut run = Run::new(seed);
+        let mut run = Run::new(seed, 6);
         run.switch_drivers().await;
         let snapshots = run.grow_and_restart().await;
         let lost: usize = run.subscribers.iter().map(|it| it.lost.len()).sum();
@@ -260,4 +264,15 @@ async fn stored_cursor_yields_each_frame_once_or_a_true_error() {
         all_lost += lost;
     }
     assert!(all_lost > 0, "no subscriber has met a trimmed log");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stored_cursor_yields_each_kept_frame_once() {
+    for seed in 0..budget(1, 2, 20) {
+        println!("seed {seed}");
+        let mut run = Run::new(seed, 7);
+        run.switch_drivers().await;
+        assert!(run.grow_and_restart().await > 0);
+        assert!(run.subscribers.iter().all(|it| it.lost.is_empty()));
+    }
 }

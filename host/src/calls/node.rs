@@ -2,6 +2,7 @@
 
 mod history_id;
 mod propose;
+mod release;
 mod subscribe;
 
 use std::io;
@@ -48,10 +49,13 @@ const END_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// One node with its groups.
 #[derive(Debug)]
 pub(crate) struct HostNode {
+    /// For the sessions in which the node itself proposes.
+    pub(crate) this: Weak<Self>,
     pub(crate) node: NodeId,
     pub(crate) driver: &'static str,
     pub(crate) capabilities: Capabilities,
     pub(crate) durability: Durability,
+    pub(crate) keeps_frames: bool,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) requests_max: usize,
     /// The number of all groups.
@@ -325,6 +329,10 @@ impl Backend for HostNode {
 
 #[async_trait]
 impl Admin for HostNode {
+    async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
+        self.release_frames(cursor, within).await
+    }
+
     async fn change_members(
         &self,
         change: MemberChange,

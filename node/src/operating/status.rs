@@ -194,7 +194,8 @@ fn operators_text<'a>(statuses: impl Iterator<Item = &'a Status>) -> String {
 
 /// Names the silent members, if they may be the reason for an old protocol version.
 fn protocol_text(statuses: &Statuses) -> String {
-    let supported = Config::default().node.protocol_max;
+    // A group that needs a later version raises the problem `frames_not_kept`.
+    let supported = ProtocolVersion::newest_for(false).number();
     let Some(group) = newest(statuses) else { return String::new() };
     let is_silent = |node: &NodeId| statuses.iter().any(|(at, it)| at == node && it.is_err());
     let silent = members(group).map(|(node, _)| node).filter(is_silent);
@@ -357,7 +358,7 @@ mod tests {
             cluster_text(&statuses).contains(&format!("start n{silent}, or remove"))
         };
         assert!(advises(1, 2));
-        assert!(!advises(Config::default().node.protocol_max, 2));
+        assert!(!advises(6, 2));
         // The client's configuration may still list a removed node.
         assert!(!advises(1, 3));
     }

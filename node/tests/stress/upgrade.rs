@@ -188,7 +188,7 @@ fn roll(driver: &str, count: u64) {
     assert!(upgrade.restart(2, Program::New), "one old member keeps all directories readable");
 
     assert!(upgrade.restart(1, Program::New));
-    let newest = NodeConfig::default().protocol_max;
+    let newest = ProtocolVersion::newest_for(false).number();
     upgrade.await_protocol(newest);
     let is_readable = upgrade.restart(1, Program::HeldBack);
     let knows_format = *OLD_PROTOCOL == newest;

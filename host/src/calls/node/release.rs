@@ -45,7 +45,9 @@ impl HostNode {
         let group = self.group(shard);
         let position = match cursor.position(group) {
             Some(position) => position,
-            None if cursor.is_from_now() => self.barrier(group, Consistency::Linearizable, call).await?,
+            None if cursor.is_from_now() => {
+                self.barrier(group, Consistency::Linearizable, call).await?
+            }
             None => return Ok(()),
         };
         if position.index > 0 {
