@@ -122,13 +122,15 @@ impl Run<'_> {
         *self.rng.choice(self.nodes.running.keys()).expect("a node is running")
     }
 
-    /// Proposes some frames at once, most of them small. Returns how many were not accepted.
+    /// Proposes some frames at once. Returns how many were not accepted.
     async fn write(&mut self, count: usize) -> Checked<usize> {
         let mut writes = JoinSet::new();
         for _ in 0..count {
             self.last_number += 1;
             let (number, id) = (self.last_number, self.any_running());
-            let size_max = [100, 100, 100, 3000, 20_000, 70_000][self.rng.usize(..6)];
+            // All frames of a call may share a batch, which must fit in half a segment.
+            let largest = self.nodes.host.log.segment_bytes as usize / 20;
+            let size_max = [100, 3000, largest][self.rng.usize(..3)];
             let namespace = ShardKey::new("acme", &self.rng.u8(..4).to_string()).expect("valid");
             let proposal = Proposal::new(&namespace, payload(number, self.rng.usize(..size_max)));
             let replicator = self.nodes.replicator(id);
@@ -172,7 +174,7 @@ impl Run<'_> {
         let end = Instant::now() + PATIENCE;
         while self.write(4).await? > 0 {
             if Instant::now() > end {
-                return violation(format!("writes fail for good: {}", self.nodes.describe()));
+                return violation(format!("writes fail for good{}", self.nodes.describe()));
             }
             sleep(Duration::from_secs(1)).await;
         }
@@ -364,14 +366,18 @@ impl Run<'_> {
 
     async fn fill_volume(&mut self) -> Checked {
         self.record("small volumes");
+        self.nodes.host.log.segment_bytes = VOLUME_BYTES / 32;
         self.nodes.set_volumes(VOLUME_BYTES);
         self.start_all().await?;
         self.until_writable().await?;
         let mut written = 0;
         while written < 2 * VOLUME_BYTES {
             while self.nodes.kept_bytes(FIRST) < VOLUME_BYTES / 32 {
-                if self.write(4).await? > 0 && self.nodes.is_any_full() {
-                    return violation(format!("full despite releases: {}", self.nodes.describe()));
+                if self.write(7).await? > 0 {
+                    if self.nodes.is_any_full() {
+                        return violation(format!("full despite releases{}", self.nodes.describe()));
+                    }
+                    self.until_writable().await?;
                 }
             }
             written += self.nodes.kept_bytes(FIRST);
@@ -384,7 +390,7 @@ impl Run<'_> {
             if self.nodes.kept_bytes(FIRST) > VOLUME_BYTES {
                 return violation("the frames have outgrown the volume");
             }
-            refusals = if self.write(2).await? == 2 { refusals + 1 } else { 0 };
+            refusals = if self.write(7).await? == 7 { refusals + 1 } else { 0 };
             sleep(Duration::from_secs(refusals)).await;
         }
         self.record("full volumes");

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use quorate::certificate::hex;
-use quorate::{Client, Config, GroupStatus, Health, NodeId, Problem, Status};
+use quorate::{Client, GroupStatus, Health, NodeId, Problem, Status};
 use serde_json::{Value, json};
 
 use crate::cli::{Output, StatusArgs};
@@ -194,8 +194,8 @@ fn operators_text<'a>(statuses: impl Iterator<Item = &'a Status>) -> String {
 
 /// Names the silent members, if they may be the reason for an old protocol version.
 fn protocol_text(statuses: &Statuses) -> String {
-    // A group that needs a later version raises the problem `frames_not_kept`.
-    let supported = ProtocolVersion::newest_for(false).number();
+    // Only `Stateless` needs version 7, and its nodes report the problem `frames_not_kept`.
+    let supported = 6;
     let Some(group) = newest(statuses) else { return String::new() };
     let is_silent = |node: &NodeId| statuses.iter().any(|(at, it)| at == node && it.is_err());
     let silent = members(group).map(|(node, _)| node).filter(is_silent);

@@ -13,7 +13,7 @@ fn help_version_and_advice_name_the_application() {
     let place = TestDir::of_example("counter");
     let version = place.ok("--version");
     let ours = env!("CARGO_PKG_VERSION");
-    assert_eq!(version, format!("counter 7.1 (quorate {ours}, protocol versions 1 to 6)\n"));
+    assert_eq!(version, format!("counter 7.1 (quorate {ours}, protocol versions 1 to 7)\n"));
     let help = place.ok("--help");
     assert!(help.starts_with("Counts frames\n") && help.contains("Commands:\n  next "), "{help}");
     assert!(place.ok("dev --help").contains("  counter dev --nodes 3"));

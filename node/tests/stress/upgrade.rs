@@ -8,7 +8,8 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::{env, fs};
 
-use quorate::{NodeConfig, Status};
+use quorate::Status;
+use quorate_driver_api::ProtocolVersion;
 use rustix::process::Signal;
 
 use crate::common::process::{Cluster, Process, free_addresses};
@@ -33,14 +34,15 @@ fn old_binary() -> Option<PathBuf> {
     env::var_os("QUORATE_TEST_OLD_BINARY").map(PathBuf::from)
 }
 
-/// The newest protocol version of the old program, which is the default of its setting.
+/// The newest protocol version of the old program's store. Its setting may allow a newer one.
 static OLD_PROTOCOL: LazyLock<u8> = LazyLock::new(|| {
     let place = TestDir::new();
     let mut explain = Program::Old.command(&place);
     explain.args(["config", "explain"]);
     let settings = succeed(explain);
     let (_, rest) = settings.split_once("protocol_max").expect("the setting exists");
-    rest.split_whitespace().find_map(|word| word.parse().ok()).expect("the setting has a value")
+    let default: Option<u8> = rest.split_whitespace().find_map(|word| word.parse().ok());
+    default.expect("the setting has a value").min(ProtocolVersion::newest_for(false).number())
 });
 
 impl Program {

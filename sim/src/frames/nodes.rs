@@ -91,7 +91,7 @@ impl Nodes {
         let mut host = HostConfig::default();
         (host.cluster, host.is_disk_simulated) = (Some(ClusterId::new(CLUSTER)), true);
         (host.log, host.checkpoint_cache_bytes) = (LogConfig::small(), 64 << 10);
-        (host.log.segment_bytes, host.checkpoint.log_bytes) = (128 << 10, 8192 << rng.u32(..5));
+        (host.log.segment_bytes, host.checkpoint.log_bytes) = (512 << 10, 8192 << rng.u32(..5));
         host.checkpoint.interval = Duration::from_secs(1 << rng.u32(1..4));
         host.retain = Retain { bytes: 0, age: Duration::ZERO };
         (host.groups, host.snapshots.free_bytes_min) = (rng.u32(1..=2), 128 << 10);
@@ -209,6 +209,7 @@ impl Nodes {
             while let Some(chunk) = source.next().await? {
                 backup.chunks.push(chunk);
             }
+            backup.chunks.sort_by_key(|chunk| (chunk.group, chunk.part));
             Ok::<_, BackupSourceError>(backup)
         };
         read.await.or_else(|error| violation(format!("{id} makes no backup: {error}")))
