@@ -8,9 +8,9 @@ use crate::{
 
 /// A state machine that accepts frames of any bytes, and leaves them to the subscribers.
 ///
-/// **The nodes keep every accepted frame until the program [releases](crate::Admin::release) it.** A
-/// subscriber therefore gets all frames after its cursor, also after a stall or a long outage, on a
-/// new node, and after a driver switch. Backups have the frames, too. Every reply is empty.
+/// **The nodes keep every accepted frame until the program [releases](crate::Admin::release) it.**
+/// A subscriber therefore gets all frames after its cursor, also after a stall or a long outage, on
+/// a new node, and after a driver switch. Backups have the frames, too. Every reply is empty.
 ///
 /// Without releases, the frames fill the disk. The node then refuses writes, and still accepts a
 /// release. With durability `memory`, it does so at a

@@ -279,6 +279,10 @@ impl StateMachine for CheckedMachine {
         self.machine.own_disk()
     }
 
+    fn keeps_frames(&self) -> bool {
+        self.machine.keeps_frames()
+    }
+
     fn may_block(&self) -> bool {
         self.machine.may_block()
     }

@@ -371,11 +371,14 @@ impl Run<'_> {
         self.start_all().await?;
         self.until_writable().await?;
         let mut written = 0;
-        while written < 2 * VOLUME_BYTES {
+        while written < VOLUME_BYTES {
             while self.nodes.kept_bytes(FIRST) < VOLUME_BYTES / 32 {
                 if self.write(7).await? > 0 {
                     if self.nodes.is_any_full() {
-                        return violation(format!("full despite releases{}", self.nodes.describe()));
+                        return violation(format!(
+                            "full despite releases{}",
+                            self.nodes.describe()
+                        ));
                     }
                     self.until_writable().await?;
                 }

@@ -50,7 +50,7 @@ async fn frames_of_any_size_come_from_the_checkpoint_as_they_came_live() {
     }
     // More frames than one call of a handler takes.
     let many = (0..5000).map(|_| (tasks(), ""));
-    node.propose_all(many).await.unwrap();
+    node.propose_all(many, MINUTE, |_, _| {}).await.unwrap();
     let last = last.max(Some(accept(&node, &tasks(), b"last").await)).unwrap();
     let live = read(&node, Cursor::beginning(), last).await.unwrap();
     assert_eq!(live.len(), 5007);

@@ -91,7 +91,7 @@ impl<C: Responders> HostCore<C> {
         self.notify(Event::ConfirmationRequested(responder, deadline));
     }
 
-    /// See [`Backend::compare_state`](quorate_replicator::Backend::compare_state).
+    /// See [`Admin::compare_state`](quorate_replicator::Admin::compare_state).
     pub fn request_comparison(
         &mut self,
         deadline: Now,

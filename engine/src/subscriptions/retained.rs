@@ -51,11 +51,13 @@ impl Retained<'_> {
 
     /// Returns the place after which the checkpoint and the log together have all frames.
     fn kept_after(&self) -> Option<Place> {
-        self.state.kept_after().filter(|_| self.checkpoint > 0)
+        self.state.kept_after().filter(|_| self.has_kept())
     }
 
-    pub(super) fn has_kept(&self) -> bool {
-        self.kept_after().is_some()
+    /// Returns whether a subscriber that is behind the log tries the checkpoint. That also helps
+    /// below protocol version 7, if the checkpoint covers no frame that the subscriber lacks.
+    pub(super) const fn has_kept(&self) -> bool {
+        self.state.keeps_frames() && self.checkpoint > 0
     }
 
     /// Returns whether the log continues a snapshot that the state does not have yet.

@@ -119,6 +119,10 @@ impl StateMachine for Recorded {
         None
     }
 
+    fn keeps_frames(&self) -> bool {
+        false
+    }
+
     fn may_block(&self) -> bool {
         false
     }
