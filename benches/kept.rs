@@ -63,7 +63,7 @@ async fn steady(protocol: u8, size: usize, total: u64) {
             let metrics = node.metrics();
             memory = memory.max(memory_mib());
             disk = disk.max((metrics.log_bytes + metrics.space.checkpoint_bytes) / MIB);
-            if protocol > 6 {
+            if metrics.groups[0].kept_bytes > 0 {
                 node.release(&view.cursor()).await.expect("the cursor is valid");
             }
         }

@@ -95,7 +95,7 @@ pub enum ProblemKind {
     DiskSlow,
     /// The frames that [`Stateless`](crate::Stateless) keeps take much space, or fill the node.
     FramesUnreleased,
-    /// The protocol version of the cluster keeps [`Stateless`](crate::Stateless) from keeping frames.
+    /// The protocol version is too old for [`Stateless`](crate::Stateless) to keep frames.
     FramesNotKept,
 }
 

@@ -5,13 +5,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use quorate_driver_api::LogWrite;
 use quorate_replicator::{Event, NodeId};
-use quorate_storage::Index;
+use quorate_storage::{CheckpointStore, Index};
 
 use crate::calls::responders::{Answer, Responders};
 use crate::checkpoints::checkpoint_job::CheckpointJob;
 use crate::integrity::Note;
 use crate::job::MachineJob;
-use crate::kept::reader::{KeptRead, KeptReadError};
+use crate::kept::reader::{KeptRead, KeptReadError, read_kept};
 use crate::peers::peer_set::MemberList;
 use crate::peers::sent::Sent;
 use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
@@ -98,7 +98,15 @@ pub struct Fetch {
     pub bytes_max: usize,
 }
 
-/// The consumer of a log read.
+impl Fetch {
+    /// Serves a fetch for [`FetchFor::Kept`], whose field is `slot`. The checkpoint is pinned only
+    /// during this call, so a stalled subscriber holds none.
+    pub fn read_kept(&self, store: &CheckpointStore, slot: u32) -> Fetched {
+        Fetched::Kept(read_kept(store, (self.range.start, slot), self.bytes_max))
+    }
+}
+
+/// The consumer of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchFor {
     /// The engine, with its ticket.
@@ -110,7 +118,7 @@ pub enum FetchFor {
     Kept(SubscriptionId, u32),
 }
 
-/// The result of a log read.
+/// The result of a read.
 #[derive(Debug)]
 pub enum Fetched {
     /// One or more entries with their proofs, in order from the start of the range.

@@ -19,16 +19,12 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
 use quorate_replicator::{Frame, Pair, Position, RestoreError};
-use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
 use self::page::OpenPage;
+pub(crate) use self::page::{PAGE_KEY, Place};
 
-/// The index and slot of a frame. Indexes continue across epochs.
-pub(crate) type Place = (Index, u32);
-
-/// The first byte of the key of a page, and the key of the [`Marker`]. Both are stored.
-pub(crate) const PAGE_KEY: u8 = b'f';
+/// The key of the [`Marker`]. It is stored, so it must not change.
 pub(crate) const MARKER_KEY: u8 = b'k';
 
 /// Says where the kept frames begin.

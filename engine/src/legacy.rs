@@ -1,7 +1,7 @@
 //! The rules of the protocol versions before the newest, as functions of the version.
 //!
-//! This node proposes no batch below version 6, but replays them from logs and backups, and follows an
-//! older proposer until the group rises. Hashes depend on these rules, so they must not change.
+//! This node proposes no batch below version 6, but replays them from logs and backups, and follows
+//! an older proposer until the group rises. Hashes depend on these rules, so they must not change.
 
 use quorate_driver_api::ProtocolVersion;
 

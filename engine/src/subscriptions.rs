@@ -27,7 +27,7 @@ use crate::state::omissions::is_void;
 pub(crate) use retained::Retained;
 
 /// Maximum number of frames per chunk.
-pub(crate) const CHUNK_FRAMES_MAX: usize = 4096;
+const CHUNK_FRAMES_MAX: usize = 4096;
 
 /// Maximum bytes of accepted frames and replies cached for subscribers that keep up.
 const RECENT_BYTES_MAX: usize = 8 << 20;
@@ -369,7 +369,7 @@ impl Subscriber {
         Some(Chunk { subscription: id, frames, reached })
     }
 
-    /// Returns the chunk for the kept frames after the cursor, which are all that precede `reached`.
+    /// Returns the chunk for the kept frames between the cursor and `reached`.
     fn take_kept(
         &mut self,
         id: SubscriptionId,

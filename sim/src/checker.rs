@@ -40,6 +40,8 @@ struct CheckerState {
     service: Option<Service>,
     /// Digests of the batch and of its replies at each index.
     applied: BTreeMap<u64, (u64, u64)>,
+    /// The index and slot of each frame that the machine has marked as void.
+    voids: BTreeMap<FrameId, (u64, u32)>,
     /// The first mismatch.
     mismatch: Option<String>,
 }
@@ -64,6 +66,11 @@ impl Checker {
             Some(mismatch) => violation(mismatch.clone()),
             None => Ok(()),
         }
+    }
+
+    /// Returns the index and slot of a frame, if it is void. No subscriber may get such a frame.
+    pub(crate) fn void_at(&self, id: FrameId) -> Option<(u64, u32)> {
+        self.state().voids.get(&id).copied()
     }
 
     /// Returns a namespace's change of a key by its index among all that the model has made.
@@ -149,6 +156,8 @@ impl CheckerState {
             return;
         }
         self.applied.insert(batch.index, now);
+        let voids = outcomes.voids().iter().map(|number| &batch.frames[*number]);
+        self.voids.extend(voids.map(|it| (it.frame.id, (batch.index, it.slot))));
         self.model.expire(batch.log_time.as_ms());
         if replies.len() != batch.frames.len() {
             self.record_mismatch(format!("index {} has {} answers", batch.index, replies.len()));

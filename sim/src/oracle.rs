@@ -248,7 +248,7 @@ impl Oracle {
     /// Returns whether a frame may have been applied. This can be ruled out only if no subscriber
     /// was ever cut off.
     pub(crate) fn may_have_happened(&self, id: FrameId) -> bool {
-        self.positions.contains_key(&id) || !self.is_whole
+        self.positions.contains_key(&id) || !self.is_whole || self.checker.void_at(id).is_some()
     }
 
     /// Returns the newest acknowledged position.
@@ -356,6 +356,9 @@ impl Oracle {
 
     fn first_given(&mut self, position: Position, frame: &Frame) -> Checked {
         let id = frame.id;
+        if self.checker.void_at(id).is_some() {
+            return violation(format!("a subscriber got {id} at {position}, which is void"));
+        }
         if let Some(before) = self.positions.insert(id, position) {
             return violation(format!("{id} was accepted at {before} and at {position}"));
         }
@@ -479,13 +482,14 @@ impl Oracle {
     }
 
     /// Runs the final checks once the subscribers have caught up, and returns the number of frames.
-    /// Each acknowledged frame must appear once, at its acknowledged position, and lists must be in
-    /// order.
+    /// Each acknowledged frame must appear once, at its acknowledged position, unless it is void.
+    /// Lists must be in order.
     pub(crate) fn finish(&self) -> Checked<u64> {
         for (id, (position, _)) in &self.acknowledged {
             match self.positions.get(id) {
                 // All subscribers may have been cut off before reaching this position.
                 None if *position > self.complete => {}
+                None if self.checker.void_at(*id) == Some((position.index, position.slot)) => {}
                 None => {
                     return violation(format!("{id} was acknowledged at {position} and is lost"));
                 }

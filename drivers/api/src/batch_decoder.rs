@@ -289,9 +289,9 @@ mod tests {
 
     #[test]
     fn unknown_version_is_named() {
-        for version in [0, 13] {
+        for version in [0, 15] {
             let error = DecodedBatch::decode(&vec![0x97, version].into()).unwrap_err().to_string();
-            assert!(error.ends_with(&format!("version {version}, but this program reads 1 to 12")));
+            assert!(error.ends_with(&format!("version {version}, but this program reads 1 to 14")));
         }
     }
 

@@ -196,7 +196,8 @@ impl<C: Responders> HostCore<C> {
         self.subscribe_to((scope, false), from, responder, effects);
     }
 
-    /// Like `subscribe`. The flag is [`needs_void_marks`](quorate_replicator::Handler::needs_void_marks).
+    /// Like `subscribe`. The flag is
+    /// [`needs_void_marks`](quorate_replicator::Handler::needs_void_marks).
     #[doc(hidden)]
     pub fn subscribe_to(
         &mut self,

@@ -10,7 +10,11 @@ use quorate_driver_api::msgpack;
 use quorate_replicator::Frame;
 use quorate_storage::Index;
 
-use super::{PAGE_KEY, Place};
+/// The index and slot of a frame. Indexes continue across epochs.
+pub(crate) type Place = (Index, u32);
+
+/// The first byte of the key of a page.
+pub(crate) const PAGE_KEY: u8 = b'f';
 
 /// A page of several frames has at most this size, so that it fits in 64 KiB of the file. Equal
 /// checkpoints depend on it, so it must not change.

@@ -2,13 +2,12 @@
 
 use std::ops::Bound;
 
+use quorate_replicator::limits::BATCH_FRAMES_MAX;
 use quorate_replicator::{Frame, RestoreError, planted};
 use quorate_storage::{CheckpointError, CheckpointStore, Index, Pin};
 
 use super::{MARKER_KEY, Marker, Place, page};
-use crate::effects::{Fetch, Fetched};
 use crate::state::checkpoint_accepted;
-use crate::subscriptions::CHUNK_FRAMES_MAX;
 
 /// What the newest checkpoint has for a subscriber.
 #[derive(Debug, Default)]
@@ -31,20 +30,18 @@ pub enum KeptReadError {
     Metadata(#[from] RestoreError),
 }
 
-impl Fetch {
-    /// Serves a fetch for [`FetchFor::Kept`](crate::FetchFor::Kept), whose field is `slot`. The pin
-    /// lasts only for this call, so a stalled subscriber holds no checkpoint.
-    pub fn read_kept(&self, store: &CheckpointStore, slot: u32) -> Fetched {
-        let read = || match store.pin()? {
-            Some(pin) => read(&pin, (self.range.start, slot), self.bytes_max),
-            None => Ok(KeptRead::default()),
-        };
-        loop {
-            match read() {
-                // The store has a newer checkpoint.
-                Err(KeptReadError::Checkpoint(CheckpointError::Revoked)) => {}
-                read => return Fetched::Kept(read),
-            }
+/// Reads about `bytes_max` of the frames that follow `after`, and at most as many as a batch has.
+pub(crate) fn read_kept(
+    store: &CheckpointStore,
+    after: Place,
+    bytes_max: usize,
+) -> Result<KeptRead, KeptReadError> {
+    loop {
+        let Some(pin) = store.pin()? else { return Ok(KeptRead::default()) };
+        match read(&pin, after, bytes_max) {
+            // The store has a newer checkpoint.
+            Err(KeptReadError::Checkpoint(CheckpointError::Revoked)) => {}
+            read => return read,
         }
     }
 }
@@ -70,8 +67,8 @@ fn read(pin: &Pin, after: Place, bytes_max: usize) -> Result<KeptRead, KeptReadE
         let page = page::decode(&value).ok_or_else(|| pin.damaged())?;
         frames.extend(page.into_iter().filter(|(index, slot, _)| (*index, *slot) > after));
         (bytes, key) = (bytes + value.len(), next.into());
-        if bytes >= bytes_max || frames.len() >= CHUNK_FRAMES_MAX {
-            frames.truncate(CHUNK_FRAMES_MAX);
+        if bytes >= bytes_max || frames.len() >= BATCH_FRAMES_MAX {
+            frames.truncate(BATCH_FRAMES_MAX);
             let (index, slot, _) = frames.last().ok_or_else(|| pin.damaged())?;
             break (*index, *slot);
         }

@@ -187,6 +187,6 @@ fn older_batch_does_not_lower_the_version() {
 
 #[test]
 fn checkpoint_of_an_unknown_version_is_refused() {
-    let error = checkpoint_position(GroupId::new(0), 1, &[0x96, 9]).unwrap_err().to_string();
-    assert!(error.contains("has format 9, but this program reads formats 3 to 8"), "{error}");
+    let error = checkpoint_position(GroupId::new(0), 1, &[0x96, 10]).unwrap_err().to_string();
+    assert!(error.contains("has format 10, but this program reads formats 3 to 9"), "{error}");
 }
