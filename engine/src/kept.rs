@@ -22,7 +22,7 @@ use quorate_replicator::{Frame, Pair, Position, RestoreError};
 use serde::{Deserialize, Serialize};
 
 use self::page::OpenPage;
-pub(crate) use self::page::{PAGE_KEY, Place};
+pub(crate) use self::page::{KeptFrame, PAGE_KEY, Place};
 
 /// The key of the [`Marker`]. It is stored, so it must not change.
 pub(crate) const MARKER_KEY: u8 = b'k';

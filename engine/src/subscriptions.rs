@@ -11,15 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_replicator::planted;
-use quorate_replicator::{
-    Accepted, BatchFrame, Cursor, Frame, GroupId, Position, Scope, SubscribeError,
-};
+use quorate_replicator::{Accepted, BatchFrame, Cursor, GroupId, Position, Scope, SubscribeError};
 use quorate_storage::{Entry, Index};
 
 use crate::effects::{Fetch, FetchFor, Fetched};
 use crate::frames::hashed_frame::cost;
-use crate::kept::Place;
 use crate::kept::reader::KeptRead;
+use crate::kept::{KeptFrame, Place};
 use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 
 use crate::state::GroupState;
@@ -373,7 +371,7 @@ impl Subscriber {
     fn take_kept(
         &mut self,
         id: SubscriptionId,
-        kept: Vec<(Index, u32, Frame)>,
+        kept: Vec<KeptFrame>,
         reached: Place,
         state: &GroupState,
     ) -> Chunk {

@@ -94,7 +94,7 @@ impl EtcdConfig {
     pub fn urls(&self) -> Option<BTreeMap<NodeId, String>> {
         let parse = |entry: &String| {
             let (node, url) = entry.split_once('=')?;
-            Some((node.parse().ok()?, url.to_owned())).filter(|_| is_url(url))
+            is_url(url).then_some((node.parse().ok()?, url.to_owned()))
         };
         let urls: BTreeMap<_, _> = self.client_urls.iter().map(parse).collect::<Option<_>>()?;
         (urls.len() == self.client_urls.len()).then_some(urls)

@@ -13,6 +13,9 @@ use quorate_storage::Index;
 /// The index and slot of a frame. Indexes continue across epochs.
 pub(crate) type Place = (Index, u32);
 
+/// A frame with its index and slot.
+pub(crate) type KeptFrame = (Index, u32, Frame);
+
 /// The first byte of the key of a page.
 pub(crate) const PAGE_KEY: u8 = b'f';
 
@@ -36,7 +39,7 @@ pub(super) fn last_of(key: &[u8]) -> Option<Place> {
 }
 
 /// Returns the frames of a page, or `None` if it is corrupt.
-pub(super) fn decode(value: &[u8]) -> Option<Vec<(Index, u32, Frame)>> {
+pub(super) fn decode(value: &[u8]) -> Option<Vec<KeptFrame>> {
     let (body, sum) = value.split_last_chunk::<SUM_BYTES>()?;
     (crc32fast::hash(body).to_be_bytes() == *sum).then(|| msgpack::decode_all(body).ok())?
 }

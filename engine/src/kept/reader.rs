@@ -3,10 +3,10 @@
 use std::ops::Bound;
 
 use quorate_replicator::limits::BATCH_FRAMES_MAX;
-use quorate_replicator::{Frame, RestoreError, planted};
+use quorate_replicator::{RestoreError, planted};
 use quorate_storage::{CheckpointError, CheckpointStore, Index, Pin};
 
-use super::{MARKER_KEY, Marker, Place, page};
+use super::{KeptFrame, MARKER_KEY, Marker, Place, page};
 use crate::state::checkpoint_accepted;
 
 /// What the newest checkpoint has for a subscriber.
@@ -16,7 +16,7 @@ pub struct KeptRead {
     pub(crate) checkpoint: Index,
     /// The next frames, and the place up to which no other follows the subscriber's. `None` if the
     /// checkpoint lacks frames that the subscriber needs.
-    pub(crate) next: Option<(Vec<(Index, u32, Frame)>, Place)>,
+    pub(crate) next: Option<(Vec<KeptFrame>, Place)>,
 }
 
 /// Why kept frames cannot be read.

@@ -44,9 +44,11 @@ impl Retained<'_> {
         };
         // A subscriber does not need the batches that had no accepted frames.
         let starts = [cursor, self.state.skip_frameless(cursor)];
-        let is_kept = self.kept_after().is_some_and(|after| cursor >= after);
-        let start = starts.into_iter().find(is_readable).or(is_kept.then_some(cursor));
-        start.ok_or_else(|| self.compacted())
+        match starts.into_iter().find(is_readable) {
+            Some(start) => Ok(start),
+            None if self.kept_after().is_some_and(|after| cursor >= after) => Ok(cursor),
+            None => Err(self.compacted()),
+        }
     }
 
     /// Returns the place after which the checkpoint and the log together have all frames.

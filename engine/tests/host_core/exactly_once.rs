@@ -29,7 +29,7 @@ fn both_copies_of_a_frame_in_one_batch_get_the_same_answer() {
     let one = harness.propose(frame(1, 1, "a"), within);
     let two = harness.propose(frame(1, 1, "a"), within);
     harness.run();
-    let answers: Vec<_> = harness.proposed.drain(..).collect();
+    let answers: Vec<_> = std::mem::take(&mut harness.proposed);
     assert_eq!(answers[0], (one, answers[1].1.clone()));
     assert_eq!(answers[1].0, two);
     assert_eq!(accepted(answers[0].1.clone()).1, "1");

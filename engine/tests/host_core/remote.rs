@@ -854,7 +854,7 @@ fn leader_overload_is_reported_unless_the_frame_may_be_decided() {
     assert_eq!(harness.proposed, []);
     harness.packet(TWO, overloaded(&forward));
     let refused = ProposeError::Overloaded { resource: Resource::Frames, limit: 7 };
-    assert_eq!(harness.proposed.drain(..).collect::<Vec<_>>(), [(call, Err(refused))]);
+    assert_eq!(std::mem::take(&mut harness.proposed), [(call, Err(refused))]);
 
     // This frame was also sent to an earlier leader, which may still decide it.
     harness.pass(100);

@@ -254,7 +254,7 @@ fn a_released_frame_is_offered_again_and_answered_once_when_both_batches_are_dec
     assert_ne!(first.tag, second.tag);
     // The first one wins after all; the second comes later, and changes nothing.
     script.deliver(&mut harness, first);
-    let answers: Vec<_> = harness.proposed.drain(..).collect();
+    let answers: Vec<_> = std::mem::take(&mut harness.proposed);
     assert_eq!(answers.len(), 2);
     assert_eq!(answers[1].0, call);
     let commit = answers[1].1.clone().unwrap().accepted().unwrap();

@@ -123,7 +123,7 @@ impl Model {
                 }
                 if let Some(status) = status {
                     changed |= stream.status.is_some() || !status.is_empty();
-                    stream.status = Some((status, now)).filter(|_| !status.is_empty());
+                    stream.status = (!status.is_empty()).then_some((status, now));
                 }
                 for (label, value) in labels {
                     let before = match value {

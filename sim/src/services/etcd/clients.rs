@@ -66,8 +66,11 @@ fn step(model: &EtcdModel, rng: &mut Rng, depth: u8) -> Step<'static> {
             let lease = if rng.u8(..4) == 0 { rng.i64(1..=LEASES) } else { 0 };
             Step::Put(Put {
                 key: pick(rng, KEYS),
-                value: Some(pick(rng, VALUES)).filter(|_| rng.u8(..10) > 0),
-                lease: Some(lease).filter(|_| rng.u8(..10) > 0),
+                value: {
+                    let value = pick(rng, VALUES);
+                    (rng.u8(..10) > 0).then_some(value)
+                },
+                lease: (rng.u8(..10) > 0).then_some(lease),
                 with_previous: rng.bool(),
             })
         }

@@ -147,7 +147,7 @@ impl Transit {
     pub(super) fn hold_prevotes(&mut self, round: u32, now: Now) -> Option<Duration> {
         let notice = self.notices.values_mut().find(|it| it.proposed.round == round)?;
         let is_first = !std::mem::replace(&mut notice.has_held_prevotes, true);
-        Some((now - notice.at).min(notice.until.checked_sub(now)?)).filter(|_| is_first)
+        is_first.then_some((now - notice.at).min(notice.until.checked_sub(now)?))
     }
 
     /// Returns the local log time at which a batch was announced. Its content was fixed by then.
