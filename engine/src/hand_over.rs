@@ -18,7 +18,7 @@ use quorate_driver_api::{EngineDriver, Inherited, StateHash};
 use quorate_replicator::own_disk::Export;
 use quorate_replicator::planted;
 use quorate_replicator::{LogTime, NodeId, OpenError, Position, Timeline};
-use quorate_storage::Record;
+use quorate_storage::{Index, Record};
 use thiserror::Error;
 
 use crate::checkpoints::checkpoint_job::CheckpointJob;
@@ -101,15 +101,16 @@ fn panicked(panic: &str) -> HandOverError {
 }
 
 impl HandOver {
-    /// Begins the next epoch of `state`, for a group of `node` alone.
+    /// Begins the next epoch of `state`, for a group of `node` alone. Even if batches are
+    /// `missing`, those up to `decided` are known to be decided.
     pub(crate) fn new(
         mut state: GroupState,
         node: NodeId,
-        missing: Option<String>,
+        (missing, decided): (Option<String>, Index),
         left_behind: Vec<NodeId>,
     ) -> Result<Self, HandOverError> {
-        let is_sure = missing.is_none();
-        catch_panic(|| state.begin_epoch(is_sure)).map_err(|panic| panicked(&panic))?;
+        let shared = missing.is_some().then_some(decided);
+        catch_panic(|| state.begin_epoch(shared)).map_err(|panic| panicked(&panic))?;
         let inheritance = Inheritance::of(&state);
         // The log starts over.
         let own = state.local_metadata(Vec::new());

@@ -479,16 +479,18 @@ impl GroupState {
     /// This ensures that no position is reused, even if other nodes continue the old epoch. It also
     /// ensures that a joining node receives a checkpoint that records the new epoch.
     ///
-    /// `is_sure` means that the other members decided the same history as this node. Otherwise
-    /// their frames may differ at the same positions, and cursors of the ending epoch are invalid.
+    /// `shared` is the last index up to which the other members have decided the same history as
+    /// this node, unless they all have. Later cursors of the ending epoch are then invalid, and so
+    /// are all others if no frames are kept.
     ///
     /// # Panics
     ///
     /// Same as [`apply`](Self::apply).
-    pub(crate) fn begin_epoch(&mut self, is_sure: bool) {
+    pub(crate) fn begin_epoch(&mut self, shared: Option<Index>) {
         let index = self.applied() + 1;
         let mut ended = self.began.take().map_or_else(Vec::new, |began| began.ended);
-        ended.push((self.epoch, if is_sure { index } else { 0 }));
+        let end = shared.map_or(index, |shared| if self.kept.is_some() { shared + 1 } else { 0 });
+        ended.push((self.epoch, end));
         ended.drain(..ended.len().saturating_sub(ENDED_MAX));
         let next = self.epoch.checked_add(1).expect("the epoch fits in 32 bits");
         // A sibling timeline may have used the next epoch, but not one that follows the calendar.
@@ -511,8 +513,8 @@ impl GroupState {
         is_known.then_some((asked.index, asked.slot))
     }
 
-    /// Returns the position of a place in any epoch. If the cursors of its epoch are invalid, it
-    /// counts as part of the next one.
+    /// Returns the position of a place in any epoch. A place that is no valid cursor in its own
+    /// epoch counts as part of the next one.
     pub(crate) fn position_at(&self, (index, slot): Place) -> Position {
         let ended = self.ended_epochs().iter().find(|(_, end)| index < *end);
         Position { epoch: ended.map_or(self.epoch, |it| it.0), ..self.position_of(index, slot) }

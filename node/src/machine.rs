@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate::shard::ShardsBuilder;
-use quorate::{Config, GroupId, StateMachine, builtin};
+use quorate::{Config, Durability, GroupId, StateMachine, Stateless, builtin};
 
 /// Creates empty state machines.
 #[derive(Clone)]
@@ -24,12 +24,33 @@ impl Machine {
         machine.own_disk().is_some() || machine.access_rules().is_some()
     }
 
+    /// Returns the machine for data that the machine `name` has stored. Any program with the
+    /// built-in store also reads the data of `Stateless`.
+    pub(crate) fn for_data_of(&self, name: &str) -> Self {
+        match self {
+            Self::Shards(_) if name == Stateless.name() => {
+                Self::Custom(Arc::new(|| Box::new(Stateless)))
+            }
+            _ => self.clone(),
+        }
+    }
+
+    /// Returns the machine for the data directory of `config`. Opening it reports its problems.
+    pub(crate) fn for_directory(&self, config: &Config) -> Self {
+        match builtin::data_dir_info(&config.node.data_dir) {
+            Ok(Some(info)) if config.node.durability == Durability::Disk => {
+                self.for_data_of(&info.machine)
+            }
+            _ => self.clone(),
+        }
+    }
+
     /// Returns a factory of machines that inspect the stopped data directory of `config`.
     pub(crate) fn offline(
         &self,
         config: &Config,
     ) -> impl Fn(GroupId) -> Box<dyn StateMachine> + Send + Sync + use<> {
-        let (machine, config) = (self.clone(), config.clone());
+        let (machine, config) = (self.for_directory(config), config.clone());
         move |group| match &machine {
             Self::Shards(extend) => Box::new(extend(builtin::offline_shards(&config)).build().0),
             Self::Custom(create) => of_group(create(), group),

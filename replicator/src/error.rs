@@ -429,9 +429,9 @@ impl From<ReadError> for SubscribeError {
 fn snapshot_text(snapshot: &Option<Position>) -> String {
     snapshot.map_or_else(
         || {
-            "no checkpoint replaces them, so load the copy of the handler's store that was saved for \
-             the last release, and subscribe at its cursor, or rebuild that store from the node's \
-             keys, if it has any"
+            "no checkpoint replaces them, so load a copy of the handler's store that is not behind \
+             the last release, nor ahead of a restored backup; if nothing was released, start with \
+             an empty store; or rebuild the store from the node's keys, if it has any"
                 .into()
         },
         |snapshot| format!("read the state pinned at {snapshot} and subscribe after it"),

@@ -2,8 +2,8 @@
 //!
 //! 1. Each handler gets exactly the accepted frames after its cursor, once and in order, through
 //!    stalls, power cuts, snapshots, new nodes, driver switches, restores and full disks.
-//! 2. A handler meets `Compacted` only if it is behind a release, or has a cursor from before a
-//!    restore. The copy that was released last then works.
+//! 2. A handler meets `Compacted` only if it is behind a release, or ahead of a restored
+//!    backup. The copy that was released last then works.
 //! 3. Checkpoints at one index are equal on all nodes, also across the rise to protocol version 7.
 //!    A new cluster begins with that version, even if announcements are lost.
 //! 4. With regular releases, a small volume never fills. A full one recovers by a release.
@@ -331,6 +331,7 @@ impl Run<'_> {
     async fn restore(&mut self) -> Checked {
         self.record("restores");
         let id = self.any_running();
+        let (earlier, was_doubted) = (self.views[&id].store(), self.views[&id].is_doubted());
         let backup = self.nodes.backup(id, Consistency::Linearizable).await?;
         let accepted = self.accepted.clone();
         self.load().await?;
@@ -338,7 +339,10 @@ impl Run<'_> {
         self.nodes.restore(backup, driver).await?;
         self.accepted = accepted;
         self.views.retain(|id, _| *id == FIRST);
-        self.views[&FIRST].doubt();
+        match self.rng.bool() && !was_doubted {
+            true => drop(self.views.insert(FIRST, View::new(earlier))),
+            false => self.views[&FIRST].doubt(),
+        }
         self.start(FIRST).await
     }
 

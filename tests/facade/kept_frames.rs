@@ -156,3 +156,16 @@ async fn only_stateless_rises_to_version_7_and_a_node_that_is_held_back_says_so(
     node.release(&old).await.unwrap();
     assert_eq!(node.status().groups[0].protocol, Some(7));
 }
+
+#[tokio::test]
+async fn cursor_that_is_wrong_in_one_group_releases_nothing_in_the_others() {
+    let mut config = Config::in_memory();
+    config.shard.groups = 2;
+    let node = Node::open_with(config, Stateless).await.unwrap();
+    let valid = accept(&node, &tasks(), b"kept").await;
+    let group = quorate::GroupId::new(1 - valid.group.number());
+    node.release(&Cursor::after([valid, Position { group, index: 999, ..valid }]))
+        .await
+        .unwrap_err();
+    assert!(node.metrics().groups[valid.group.number() as usize].kept_bytes > 0);
+}

@@ -242,6 +242,13 @@ impl Compaction {
         }
     }
 
+    /// Neither defers checkpoints nor lets their distance grow with the state. Kept frames wait in
+    /// memory for the next checkpoint, whose cost does not depend on the earlier ones.
+    pub(crate) const fn keep_frames(&mut self) {
+        self.worth = Worth::new(u64::MAX, self.state_bytes());
+        (self.worth.ignores_cost, self.log_bytes_max) = (true, 0);
+    }
+
     pub(crate) const fn state_bytes(&self) -> u64 {
         self.worth.state_bytes()
     }

@@ -15,11 +15,19 @@ pub(super) struct Worth {
     stored_bytes: u64,
     state_bytes: u64,
     is_earned: bool,
+    /// Whether the changes wait in memory, so that no checkpoint may be put off for its cost.
+    pub(super) ignores_cost: bool,
 }
 
 impl Worth {
     pub(super) const fn new(small_bytes: u64, state_bytes: u64) -> Self {
-        Self { small_bytes, stored_bytes: state_bytes, state_bytes, is_earned: false }
+        Self {
+            small_bytes,
+            stored_bytes: state_bytes,
+            state_bytes,
+            is_earned: false,
+            ignores_cost: false,
+        }
     }
 
     /// Records a batch, which has advanced the weight of the log.
@@ -42,6 +50,9 @@ impl Worth {
     /// Returns about how much a checkpoint writes after log of this `weight`.
     #[inline]
     pub(super) fn cost(&self, weight: u64) -> u64 {
+        if self.ignores_cost {
+            return 0;
+        }
         let scattered = weight.saturating_mul(COST_PER_WEIGHT);
         // A machine that does not tell its size has the size 0.
         if self.state_bytes == 0 { scattered } else { scattered.min(self.state_bytes) }

@@ -51,7 +51,9 @@ impl<C: Responders> HostCore<C> {
         let node = self.status.node;
         let members = status.members.into_iter().chain(status.learners);
         let left_behind = members.filter(|member| *member != node).collect();
+        // A recovery also applies entries that no quorum may have.
+        let decided = self.checkpoints.schedule.stored().max(self.state.witnessed());
         fork.map(|timeline| hand_over::fork(&mut self.state, timeline)).transpose()?;
-        HandOver::new(self.state, node, missing, left_behind)
+        HandOver::new(self.state, node, (missing, decided), left_behind)
     }
 }

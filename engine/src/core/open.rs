@@ -72,14 +72,14 @@ impl<C: Responders> HostCore<C> {
         let mark = known.as_ref().map_or_else(Bytes::new, |known| known.mark.clone());
         // The members compare an application's values at checkpoints, and an edit meets their log.
         let has_application = state.application().is_some() || state.has_database();
-        // Kept frames wait in memory for the next checkpoint, whose cost does not grow with them.
-        let keeps_frames = state.keeps_frames();
-        let small_bytes =
-            config.checkpoint_deferred_above.filter(|_| !has_application && !keeps_frames);
-        let schedule =
+        let small_bytes = config.checkpoint_deferred_above.filter(|_| !has_application);
+        let mut schedule =
             Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now)
-                .growing_to(if keeps_frames { 0 } else { config.checkpoint_log_bytes_max })
+                .growing_to(config.checkpoint_log_bytes_max)
                 .deferring_above(small_bytes.unwrap_or(u64::MAX), state.extent().state_bytes);
+        if state.keeps_frames() {
+            schedule.keep_frames();
+        }
 
         let is_older = |entry: &Entry| match &entry.body {
             Body::Frames(bytes) => batch_protocol(bytes).is_none_or(legacy::lacks_kept_frames),
@@ -88,7 +88,7 @@ impl<C: Responders> HostCore<C> {
         let may_be_new =
             !state.has_batches() && !is_state_lost && !log.entries.iter().any(is_older);
         let mut batcher = Batcher::new(&config);
-        batcher.upgrade.fit(keeps_frames, may_be_new);
+        batcher.upgrade.fit(state.keeps_frames(), may_be_new);
 
         let attempts = Attempts::new(state.applied(), &log.entries);
         let mut out = Output::default();

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quorate_driver_api::{Admin, Now, ProtocolVersion};
 use quorate_replicator::{
-    Accepted, AdminError, Consistency, Cursor, FrameId, MemberChange, ProposeError, ReadError,
-    Scope, SubscribeError,
+    Accepted, AdminError, Consistency, Cursor, FrameId, MemberChange, Position, ProposeError,
+    ReadError, Scope, SubscribeError,
 };
 
 use super::HostCore;
@@ -12,6 +12,8 @@ use crate::calls::reads::{ReadKind, Waiting};
 use crate::calls::responders::{Answer, Responder, Responders};
 use crate::effects::Effects;
 use crate::frames::hashed_frame::HashedFrame;
+use crate::kept::release::ReleaseRefusal;
+use crate::legacy;
 use crate::subscriptions::Retained;
 use crate::subscriptions::output::SubscriptionId;
 
@@ -132,6 +134,19 @@ impl<C: Responders> HostCore<C> {
             return self.checkpoints.request(responder, self.state.applied(), deadline);
         };
         effects.answers.push(Answer::Admin(responder, Err(error)));
+    }
+
+    /// Checks whether the group would obey a [release](crate::release_payload) up to `position`.
+    ///
+    /// # Errors
+    ///
+    /// The applied history lacks the position, or the protocol version keeps no frames.
+    pub fn check_release(&self, position: Position) -> Result<(), AdminError> {
+        let checked = match legacy::lacks_kept_frames(self.agreed_protocol()) {
+            true => Err(ReleaseRefusal::NotKeeping),
+            false => self.state.check_released(position),
+        };
+        checked.map_err(|refusal| AdminError::Refused { reason: refusal.to_string() })
     }
 
     /// Requests a read barrier.

@@ -27,7 +27,7 @@ pub(crate) enum ReleaseRefusal {
     /// The history hash covers this text, so it must not change.
     #[error(
         "{0} is not in the history of this cluster; release a cursor that a handler has got from \
-         this cluster since its last restore"
+         this cluster"
     )]
     Unknown(Position),
     #[error(

@@ -120,7 +120,8 @@ impl ReplayReplica {
     /// The state machine panics.
     pub fn hand_over(self, node: NodeId) -> Result<HandOver, HandOverError> {
         let missing = format!("the batches after index {}", self.applied());
-        HandOver::new(self.state, node, Some(missing), Vec::new())
+        let decided = self.applied();
+        HandOver::new(self.state, node, (Some(missing), decided), Vec::new())
     }
 
     /// Hands the state over like [`hand_over`](Self::hand_over), in the forked `timeline`.

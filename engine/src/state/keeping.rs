@@ -43,13 +43,17 @@ impl GroupState {
         let Some(position) = self.keeps_frames.then(|| released_by(frame)).flatten() else {
             return Ok(());
         };
-        let is_reached =
-            |Position { group, index, .. }| group == self.group && index <= self.applied();
         match self.kept {
             None => Err(ReleaseRefusal::NotKeeping),
-            Some(_) if is_reached(position) && self.place_of(position).is_some() => Ok(()),
-            Some(_) => Err(ReleaseRefusal::Unknown(position)),
+            Some(_) => self.check_released(position),
         }
+    }
+
+    /// Checks that this history contains a position that is to be released.
+    pub(crate) fn check_released(&self, position: Position) -> Result<(), ReleaseRefusal> {
+        let is_reached = position.group == self.group && position.index <= self.applied();
+        let place = self.place_of(position).filter(|_| is_reached);
+        place.map(drop).ok_or(ReleaseRefusal::Unknown(position))
     }
 
     /// Keeps the frames that the machine has just answered. Returns the slots of the releases.

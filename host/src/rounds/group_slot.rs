@@ -73,6 +73,9 @@ impl GroupSlot {
                 drop(responder.send(Ok(core.member_batches(after))));
             }
             ForGroup::HistoryId(responder) => drop(responder.send(Ok(core.history_id()))),
+            ForGroup::CheckRelease(position, responder) => {
+                drop(responder.send(core.check_release(position)))
+            }
             ForGroup::Handled(id) => core.handled(id),
             ForGroup::Unsubscribe(id) => {
                 subscribers.remove(&id);

@@ -11,7 +11,7 @@ use quorate_engine::{
 };
 use quorate_replicator::{
     AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, HistoryId, NodeId,
-    ProposeError, ReadError, Router, Scope, ShardKey,
+    Position, ProposeError, ReadError, Router, Scope, ShardKey,
 };
 use quorate_storage::{Group, Index, LogReader, Seal, Seq};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -69,6 +69,7 @@ impl Command {
                 _,
                 ForGroup::Admin(_, _, responder)
                 | ForGroup::Checkpoint(_, responder)
+                | ForGroup::CheckRelease(_, responder)
                 | ForGroup::Compare(_, responder)
                 | ForGroup::Confirm(_, responder)
                 | ForGroup::Export(responder),
@@ -93,6 +94,7 @@ pub(crate) enum ForGroup {
     Subscribe(Scope, Cursor, Subscriber),
     Admin(Admin, Duration, oneshot::Sender<AdminAnswer>),
     Checkpoint(Duration, oneshot::Sender<AdminAnswer>),
+    CheckRelease(Position, oneshot::Sender<AdminAnswer>),
     /// Requests a checkpoint with the content of the group's database, for a backup.
     Export(oneshot::Sender<AdminAnswer>),
     Decided(Index, oneshot::Sender<Result<ProvedBatch, ReadError>>),

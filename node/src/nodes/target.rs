@@ -75,7 +75,7 @@ impl TargetSpec {
 
     /// Like `open`, but reports a missing data directory instead of creating it.
     pub(crate) async fn open_existing(self) -> Result<Target, Failure> {
-        self.with_shards()?.open_any_existing().await
+        self.with_shards()?.open_present().await
     }
 
     /// Like `open_existing`, for a command that also works with a database or a wrapped store.
@@ -105,7 +105,14 @@ impl TargetSpec {
     }
 
     /// Like `open_existing`, with any state machine.
-    pub(crate) async fn open_any_existing(self) -> Result<Target, Failure> {
+    pub(crate) async fn open_any_existing(mut self) -> Result<Target, Failure> {
+        if let Self::Local(config, machine) = &mut self {
+            *machine = machine.for_directory(config);
+        }
+        self.open_present().await
+    }
+
+    async fn open_present(self) -> Result<Target, Failure> {
         match self {
             Self::Local(config, machine) => {
                 Ok(Target::Node(open::open_existing(*config, &machine).await?))

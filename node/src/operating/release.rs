@@ -1,15 +1,13 @@
 //! `quorate release`: lets the nodes forget frames that `Stateless` keeps for subscribers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::plugin::{Backend, BackendExt as _};
-use quorate::{Consistency, Cursor, Stateless};
+use quorate::{Consistency, Cursor};
 use serde_json::json;
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
-use crate::machine::Machine;
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
 use crate::operating::release_args::ReleaseArgs;
@@ -21,13 +19,6 @@ pub(crate) async fn run(
     within: Within,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let spec = match spec {
-        // The built-in store keeps no frames, so the directory is that of another program.
-        TargetSpec::Local(config, Machine::Shards(_)) => {
-            TargetSpec::Local(config, Machine::Custom(Arc::new(|| Box::new(Stateless))))
-        }
-        spec => spec,
-    };
     let target = spec.open_any_existing().await?;
     let result = release(&*target.backend(), arguments.cursor.clone(), within.time(), output).await;
     target.close(result).await

@@ -1,7 +1,7 @@
 //! The arguments and the help text of `release`.
 
 use clap::Args;
-use quorate::Cursor;
+use quorate::{Cursor, Error, ErrorKind};
 
 pub(crate) const RELEASE_HELP: &str = "\
 First save a copy of the handler's store at that cursor. A subscriber that is further behind, as \
@@ -15,9 +15,19 @@ Examples:
 #[group(required = true, multiple = false)]
 pub(crate) struct ReleaseArgs {
     /// The cursor of the saved copy, as in 'after g0/1/42.0, g1/1/7.3'
-    #[arg(value_name = "CURSOR")]
+    #[arg(value_name = "CURSOR", value_parser = saved_cursor)]
     pub(crate) cursor: Option<Cursor>,
     /// Release all frames that are accepted so far, even if a subscriber has not handled them
     #[arg(long)]
     all: bool,
+}
+
+/// Refuses the words `now` and `beginning`, which are the cursor of no saved copy.
+fn saved_cursor(text: &str) -> Result<Cursor, Error> {
+    let cursor: Cursor = text.parse()?;
+    if cursor.positions().next().is_none() {
+        let advice = "name a position, as in 'after g0/1/42.0', or pass --all";
+        return Err(Error::new(ErrorKind::Invalid, advice));
+    }
+    Ok(cursor)
 }

@@ -162,7 +162,7 @@ fn as_text(
 ) -> String {
     let SwitchReport { from, to, node, backup, groups, namespaces, .. } = report;
     let sessions: u64 = groups.iter().map(|group| group.sessions).sum();
-    let (state, compared) = match machine {
+    let (state, compared) = match machine.for_directory(config) {
         Machine::Shards(_) => {
             let compared =
                 format!("; all {} namespaces were read back and compared", namespaces.len());

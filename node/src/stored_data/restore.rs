@@ -39,8 +39,17 @@ pub(crate) async fn run(
     options.keep_identity = *keep_identity;
     options.accept_other_outcomes.clone_from(accept_other_outcomes);
     options.drivers = plug_ins::drivers().clone();
-    options.machine = Some(Arc::new(machine.offline(&config)));
     let repository = Repository::open(url).map_err(failure)?;
+    // The restore itself reports a backup that is missing or unreadable.
+    let sample = async {
+        let id = match id {
+            Some(id) => *id,
+            None => repository.newest().await?,
+        };
+        repository.describe(id).await
+    };
+    let name = sample.await.map(|backup| backup.head.machine).unwrap_or_default();
+    options.machine = Some(Arc::new(machine.for_data_of(&name).offline(&config)));
     let restored = repository.restore(&config, &options).await.map_err(failure)?;
     if let Some(policy) = &revoked {
         builtin::store_revocations(&config, policy).await.map_err(Failure::data)?;

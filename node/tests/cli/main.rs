@@ -48,6 +48,7 @@ mod s3;
 mod serve;
 mod single_validator;
 mod startup;
+mod stateless;
 mod status;
 #[cfg(target_os = "linux")]
 mod terminal;

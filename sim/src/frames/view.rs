@@ -143,6 +143,10 @@ impl View {
         self.shared.lock().is_slow = is_slow;
     }
 
+    pub(super) fn is_doubted(&self) -> bool {
+        self.shared.lock().is_doubted
+    }
+
     pub(super) fn doubt(&self) {
         self.shared.lock().is_doubted = true;
     }

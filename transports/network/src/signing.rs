@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn authority_with_a_repeated_attribute_issues_usable_certificates_and_passes_its_name_on() {
         // OU=a, OU=b
-        let units = *b"ab".map(|unit| vec![0x31, 10, 0x30, 8, 6, 3, 85, 4, 11, 12, 1, unit]);
+        let units = (*b"ab").map(|unit| vec![0x31, 10, 0x30, 8, 6, 3, 85, 4, 11, 12, 1, unit]);
         let (name, key) = (Name(join(&units)), KeyPair::generate().unwrap());
         let certificate = self_sign(&CertificateParams::default(), &name, &key).unwrap();
         let old =

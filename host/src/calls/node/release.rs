@@ -1,14 +1,16 @@
 //! Proposes the release of kept frames to each group of a cursor.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use quorate_engine::release_payload;
 use quorate_replicator::{
-    AdminError, Backend as _, BackendExt as _, Consistency, Cursor, Error, ErrorKind, Session,
-    ShardKey, join_unordered,
+    AdminError, Backend as _, BackendExt as _, Consistency, Cursor, Position, Session, ShardKey,
+    join_unordered,
 };
 
 use super::HostNode;
+use crate::threads::command::ForGroup;
 
 const KEEPS_NONE: &str = "this node keeps no frames to release; only `Stateless` does, and other \
                           state machines trim their log by themselves";
@@ -24,37 +26,39 @@ impl HostNode {
             return Err(refused(KEEPS_NONE.into()));
         }
         cursor.positions().try_for_each(|it| self.existing(it.group).map(drop)).map_err(refused)?;
+        let call @ (_, deadline) = self.begin_call(within);
+        // No group releases anything unless the whole cursor is valid.
+        let shards = self.shard_of_each_group();
+        let checks = shards.iter().map(|shard| self.checked_release(shard, cursor, call));
+        let releases: Vec<_> =
+            join_unordered(checks.collect()).await.into_iter().collect::<Result<_, _>>()?;
+
         let this = self.this.upgrade().expect("the caller has a reference");
         let session = Session::new(this).map_err(|error| refused(error.to_string()))?;
-        let (call, shards) = (self.begin_call(within), self.shard_of_each_group());
-        let releases = shards.iter().map(|shard| self.release_in(shard, cursor, &session, call));
-        let outcomes = join_unordered(releases.collect()).await;
-        outcomes.into_iter().collect::<Result<(), _>>().map_err(|error| match error.kind() {
-            ErrorKind::Invalid => refused(error.to_string()),
-            _ => AdminError::Unfinished { reason: error.to_string() },
-        })
+        let left = deadline.saturating_sub(self.clock.now());
+        let propose = |(shard, position)| session.propose(shard, release_payload(position), left);
+        let outcomes = join_unordered(releases.into_iter().flatten().map(propose).collect()).await;
+        outcomes.into_iter().try_for_each(|outcome| outcome.map(drop)).map_err(unfinished)
     }
 
-    async fn release_in(
+    /// Returns `shard` with the position to release in its group, if there is one.
+    async fn checked_release<'a>(
         &self,
-        shard: &ShardKey,
+        shard: &'a ShardKey,
         cursor: &Cursor,
-        session: &Session,
         call @ (_, deadline): (Duration, Duration),
-    ) -> Result<(), Error> {
+    ) -> Result<Option<(&'a ShardKey, Position)>, AdminError> {
         let group = self.group(shard);
-        let position = match cursor.position(group) {
-            Some(position) => position,
-            None if cursor.is_from_now() => {
-                self.barrier(group, Consistency::Linearizable, call).await?
-            }
-            None => return Ok(()),
-        };
-        if position.index > 0 {
-            // The session opens first, so even a lagging node has then reached a valid position.
-            let left = deadline.saturating_sub(self.clock.now());
-            session.propose(shard, release_payload(position), left).await?;
-        }
-        Ok(())
+        // This node may lag behind the handler that the cursor is from.
+        let now = self.barrier(group, Consistency::Linearizable, call).await.map_err(unfinished)?;
+        let position = cursor.position(group).or_else(|| cursor.is_from_now().then_some(now));
+        let Some(position) = position.filter(|it| it.index > 0) else { return Ok(None) };
+        let check = |responder| ForGroup::CheckRelease(position, responder);
+        self.ask_group(group.number() as usize, deadline, check).await?;
+        Ok(Some((shard, position)))
     }
+}
+
+fn unfinished(cause: impl Display) -> AdminError {
+    AdminError::Unfinished { reason: cause.to_string() }
 }
