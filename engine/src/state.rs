@@ -481,7 +481,7 @@ impl GroupState {
     ///
     /// `shared` is the last index up to which the other members have decided the same history as
     /// this node, unless they all have. Later cursors of the ending epoch are then invalid, and so
-    /// are all others if no frames are kept.
+    /// are all others unless the machine keeps frames.
     ///
     /// # Panics
     ///
@@ -489,7 +489,7 @@ impl GroupState {
     pub(crate) fn begin_epoch(&mut self, shared: Option<Index>) {
         let index = self.applied() + 1;
         let mut ended = self.began.take().map_or_else(Vec::new, |began| began.ended);
-        let end = shared.map_or(index, |shared| if self.kept.is_some() { shared + 1 } else { 0 });
+        let end = shared.map_or(index, |shared| if self.keeps_frames { shared + 1 } else { 0 });
         ended.push((self.epoch, end));
         ended.drain(..ended.len().saturating_sub(ENDED_MAX));
         let next = self.epoch.checked_add(1).expect("the epoch fits in 32 bits");

@@ -48,6 +48,7 @@ pub fn run_frames(
         let mut rng = Rng::with_seed(seed);
         let mut run = Run {
             nodes: Nodes::draw(driver, &mut rng),
+            namespaces: 1 << rng.u8(..5),
             rng,
             views: BTreeMap::new(),
             copy: Store::default(),
@@ -71,6 +72,8 @@ struct Run<'a> {
     /// The position of each acknowledged frame, by the number in its payload.
     accepted: BTreeMap<u64, Position>,
     last_number: u64,
+    /// With few namespaces, a group may never get a frame.
+    namespaces: u8,
     cases: Coverage,
     trace: &'a mut dyn FnMut(&str),
 }
@@ -131,7 +134,8 @@ impl Run<'_> {
             // All frames of a call may share a batch, which must fit in half a segment.
             let largest = self.nodes.host.log.segment_bytes as usize / 20;
             let size_max = [100, 3000, largest][self.rng.usize(..3)];
-            let namespace = ShardKey::new("acme", &self.rng.u8(..4).to_string()).expect("valid");
+            let namespace =
+                ShardKey::new("acme", &self.rng.u8(..self.namespaces).to_string()).expect("valid");
             let proposal = Proposal::new(&namespace, payload(number, self.rng.usize(..size_max)));
             let replicator = self.nodes.replicator(id);
             writes.spawn(async move { (number, replicator.propose(&proposal).await) });
