@@ -144,7 +144,7 @@ fn scenario_of(name: &str) -> Scenario {
 fn first_of(bug: Bug, subject: Subject) -> u64 {
     match (bug, subject) {
         (Bug::SnapshotNotRequested | Bug::PageAfterDecline | Bug::RouteNotConfirmed, _) => 100,
-        (Bug::DamageIsTornTail, _) => 1200,
+        (Bug::DamageIsTornTail, _) => 1900,
         (Bug::SubscriptionGap, _) => 800,
         (Bug::NeverWakes, _) => 2000,
         (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,
