@@ -228,6 +228,10 @@ impl Run<'_> {
     }
 
     async fn outage(&mut self) -> Checked {
+        if self.accepted.is_empty() {
+            // A cluster needs all its founders for its first start.
+            self.compare_views().await?;
+        }
         let id = self.any_running();
         self.record("power cuts");
         // The power fails while frames are being decided.
