@@ -100,8 +100,8 @@
 //! |---|---|
 //! | a driver with an engine | [`Drivers`], [`Capabilities`], [`Capability`], [`Tolerance`],
 //! [`Membership`], [`DriverSettings`] |
-//! | a driver with its own storage | [`Driver`], [`plugin`] with [`Backend`](plugin::Backend)
-//! and [`BackendExt`](plugin::BackendExt), [`Env`], [`Registry`],
+//! | a driver with its own storage | [`Driver`], [`plugin`] with [`Backend`]
+//! and [`BackendExt`], [`Env`], [`Registry`],
 //! [`RegistryError`], [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
 //! | a transport | [`Transport`], [`TransportExt`], [`Transports`], [`TransportKind`],
 //! [`TransportSettings`], [`Channel`], [`Inbound`], [`PeerState`], [`SendError`] |
