@@ -19,7 +19,7 @@ pub(crate) mod peer_reports;
 mod peers;
 pub(crate) mod schedule;
 mod shutdown;
-pub(crate) mod spreads;
+pub(crate) mod held_calls;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ use crate::rounds::leaders::Leaders;
 use crate::rounds::meter::Meter;
 use crate::rounds::peer_reports::PeerReports;
 use crate::rounds::schedule::Schedule;
-use crate::rounds::spreads::{Groups, Spreads};
+use crate::rounds::held_calls::{Groups, Spreads};
 use crate::threads::appliers::Appliers;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::{Consumer, Round};

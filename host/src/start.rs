@@ -39,7 +39,7 @@ use crate::rounds::leaders::Leaders;
 use crate::rounds::meter::Meter;
 use crate::rounds::peer_reports::PeerReports;
 use crate::rounds::schedule::Schedule;
-use crate::rounds::spreads::Spreads;
+use crate::rounds::held_calls::Spreads;
 use crate::threads::appliers::Appliers;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::Inbox;

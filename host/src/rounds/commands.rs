@@ -11,7 +11,7 @@ use crate::disk::room::Room;
 use crate::peers::snapshots::SnapshotReport;
 use crate::rounds::group_slot::GroupSlot;
 use crate::rounds::peer_reports::Report;
-use crate::rounds::spreads::Groups;
+use crate::rounds::held_calls::Groups;
 use crate::threads::command::{Command, ForGroup, NoCut};
 
 impl Rounds {
