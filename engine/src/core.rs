@@ -215,7 +215,7 @@ impl<C: Responders> HostCore<C> {
         self.seal(effects);
         self.react_in_turn(Integrity::turn_ending, now, effects);
         if self.jobs.applies || self.jobs.takes_next_batch {
-            self.lend_for_batches();
+            self.lend_for_batches(now);
         }
         self.report(now, effects);
         self.meter.end_turn(now, &mut self.pool);
@@ -399,6 +399,7 @@ impl<C: Responders> HostCore<C> {
         while *frames_left > 0
             && self.can_advance()
             && !self.is_next_for_job()
+            && self.checkpoints.schedule.throttled_until(now).is_none()
             && let Some(next) = self.engine.next_delivery(self.log.durable())
         {
             match next {
@@ -608,6 +609,7 @@ impl<C: Responders> HostCore<C> {
         }
         if self.can_advance() {
             at = sooner(at, self.checkpoints.wake_at(self.state.applied()));
+            at = sooner(at, self.checkpoints.schedule.throttled_until(now));
         }
         if self.admin.has_requests() {
             at = sooner(at, self.admin.wake_at());

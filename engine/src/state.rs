@@ -337,7 +337,7 @@ impl GroupState {
         for (slot, HashedFrame { frame, hash }) in (0..).zip(frames) {
             let (id, content) = (frame.id, Content::new(&frame, hash));
             let position = self.position_of(index, slot);
-            let refusal = self.kept.as_ref().and_then(|_| self.check_release(&frame).err());
+            let refusal = self.kept.as_ref().and_then(|_| self.check_if_release(&frame).err());
             let validate = |frame: &Frame| match refusal {
                 _ if !left_out.is_empty() && left_out.contains(&slot) => Err(SKIPPED.into()),
                 Some(refusal) => Err(refusal.to_string()),
@@ -603,7 +603,7 @@ impl GroupState {
             return None;
         }
         let ask = || {
-            self.check_release(frame).map_err(|refusal| refusal.to_string())?;
+            self.check_if_release(frame).map_err(|refusal| refusal.to_string())?;
             self.machine.knows(frame)?;
             self.machine.validate(frame)?;
             self.machine.admits(frame, agreed.number())

@@ -12,6 +12,7 @@ mod disk_space;
 mod effects;
 pub(crate) mod evidence;
 pub(crate) mod group_slot;
+pub(crate) mod held_calls;
 pub(crate) mod leaders;
 mod leadership;
 pub(crate) mod meter;
@@ -19,7 +20,6 @@ pub(crate) mod peer_reports;
 mod peers;
 pub(crate) mod schedule;
 mod shutdown;
-pub(crate) mod held_calls;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,11 +38,11 @@ use crate::peers::network::Network;
 use crate::rounds::added_groups::AddedGroups;
 use crate::rounds::evidence::EvidenceLog;
 use crate::rounds::group_slot::GroupSlot;
+use crate::rounds::held_calls::{Groups, HeldCalls};
 use crate::rounds::leaders::Leaders;
 use crate::rounds::meter::Meter;
 use crate::rounds::peer_reports::PeerReports;
 use crate::rounds::schedule::Schedule;
-use crate::rounds::held_calls::{Groups, Spreads};
 use crate::threads::appliers::Appliers;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::{Consumer, Round};
@@ -76,8 +76,7 @@ pub(crate) struct Rounds {
     /// Reads of damaged entries, each with the time of its next attempt, and its group.
     pub(crate) postponed: VecDeque<(Duration, usize, Fetch)>,
     pub(crate) appliers: Appliers,
-    /// Calls for several groups that wait for the end of a job.
-    pub(crate) spreads: Spreads,
+    pub(crate) held: HeldCalls,
     pub(crate) parked: Parked,
     pub(crate) watchdog: Arc<Watchdog>,
     /// None on a node without peers.
@@ -138,13 +137,15 @@ impl Rounds {
             self.handle(now, command);
         }
         self.step_jobs(now);
-        let Self { groups, schedule, shared, .. } = self;
-        self.spreads.advance(now, Groups { slots: groups, schedule, shared });
         self.flush_stepped_log(now);
         if !self.postponed.is_empty() {
             self.retry_fetches(now);
         }
         self.check_disk_space(now);
+        if !self.held.is_empty() {
+            let Self { groups, schedule, shared, .. } = self;
+            self.held.advance(now, Groups { slots: groups, schedule, shared });
+        }
         self.check_peers(now);
         if self.disk_speed.is_due() {
             self.check_disk_speed();
@@ -160,10 +161,7 @@ impl Rounds {
             }
         }
         self.update_members(now);
-        if !self.parked.is_empty() {
-            let awaits_space = self.shared.status_cache().awaits_space();
-            self.parked.wake(now, awaits_space);
-        }
+        self.parked.wake(now);
         match self.ended {
             Some(_) => Round::Last,
             None => Round::Done { answers, next_within: self.next_within(now) },
@@ -190,7 +188,7 @@ impl Rounds {
             network,
             self.network.as_ref().and_then(Network::retry_at),
             flush,
-            self.spreads.deadline(),
+            self.held.wake_at(),
             self.parked.deadline(),
             reports,
             jobs,

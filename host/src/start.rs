@@ -35,11 +35,11 @@ use crate::rounds::Rounds;
 use crate::rounds::added_groups::AddedGroups;
 use crate::rounds::evidence::EvidenceLog;
 use crate::rounds::group_slot::GroupSlot;
+use crate::rounds::held_calls::HeldCalls;
 use crate::rounds::leaders::Leaders;
 use crate::rounds::meter::Meter;
 use crate::rounds::peer_reports::PeerReports;
 use crate::rounds::schedule::Schedule;
-use crate::rounds::held_calls::Spreads;
 use crate::threads::appliers::Appliers;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::Inbox;
@@ -272,7 +272,7 @@ pub(crate) fn start(
         fetches,
         postponed: VecDeque::new(),
         appliers: Appliers::new(Arc::clone(&inbox), proofs.clone(), stamp, seed),
-        spreads: Spreads::new(config.requests_max),
+        held: HeldCalls::new(config.requests_max),
         parked: Parked::default(),
         watchdog: Arc::clone(&watchdog),
         network,

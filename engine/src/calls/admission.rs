@@ -61,20 +61,22 @@ impl Admission {
             );
             return Err(ProposeError::Invalid { reason });
         }
-        self.check_against(frames.iter().map(|hashed| &hashed.frame), state, agreed)
+        let frames = frames.iter().map(|hashed| &hashed.frame);
+        self.check_against(frames, self.is_short_of_space(state), state, agreed)
     }
 
     /// The part of [`check_local`](Self::check_local) that needs the state machine and the
-    /// sessions.
+    /// sessions. `was_short` is whether the group was short of space when the frames arrived.
     #[inline]
     pub(crate) fn check_against<'a>(
         &self,
         frames: impl ExactSizeIterator<Item = &'a Frame> + Clone,
+        was_short: bool,
         state: &GroupState,
         agreed: ProtocolVersion,
     ) -> Result<(), ProposeError> {
         // The check is repeated when a job returns the machine.
-        if !state.is_lent() && self.lacks_space_for(frames.clone(), state) {
+        if was_short && !state.is_lent() && self.lacks_space_for(frames.clone(), state) {
             return Err(ProposeError::StorageFull);
         }
         match frames.clone().find_map(|frame| state.refusal(frame, agreed)) {
@@ -141,8 +143,13 @@ impl Admission {
         mut frames: impl Iterator<Item = &'a Frame>,
         state: &GroupState,
     ) -> bool {
-        let is_memory_full = self.config.volatile && state.kept_bytes() >= KEPT_IN_MEMORY_BYTES_MAX;
-        (self.is_storage_full || is_memory_full) && !frames.all(|frame| state.is_essential(frame))
+        self.is_short_of_space(state) && !frames.all(|frame| state.is_essential(frame))
+    }
+
+    #[inline]
+    pub(crate) fn is_short_of_space(&self, state: &GroupState) -> bool {
+        self.is_storage_full
+            || self.config.volatile && state.kept_bytes() >= KEPT_IN_MEMORY_BYTES_MAX
     }
 
     /// Checks the limits that apply to local and forwarded frames alike.

@@ -18,6 +18,9 @@
 //! 4. A requested checkpoint is at an index of its own. It moves none of the boundaries.
 //! 5. An *eager* schedule takes one soon after the group falls idle, so that an edited program has
 //!    no old command to replay.
+//! 6. Kept frames wait in memory for the next checkpoint. A group that has too many of them applies
+//!    batches only slowly until the running checkpoint is stored. It never stops, because that
+//!    checkpoint may wait for the space that a release frees.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -70,9 +73,16 @@ const EAGER_DIVISOR: u32 = 120;
 /// It also waits for this many times the duration of the last checkpoint, which bounds its cost.
 const EAGER_PAUSE_FACTOR: u32 = 50;
 
+/// During a checkpoint, a group that keeps frames applies this much at full speed, or the policy's
+/// step if that is more. It applies the rest at the rate that follows, which any disk can store.
+const UNSTORED_BYTES_MIN: u64 = 32 << 20;
+const THROTTLED_BYTES_PER_MS: u64 = 8 << 10;
+
 #[derive(Debug)]
 pub(crate) struct Compaction {
     policy: CheckpointPolicy,
+    /// The weight after which a running checkpoint slows the group down.
+    throttled_after: u64,
     /// The largest step that the size of the state can cause.
     log_bytes_max: u64,
     /// A smaller step for the next checkpoint, because the disk has no room for more log.
@@ -197,6 +207,7 @@ impl Compaction {
     ) -> Self {
         Self {
             policy,
+            throttled_after: u64::MAX,
             log_bytes_max: 0,
             hurried_step: u64::MAX,
             worth: Worth::new(u64::MAX, 0),
@@ -244,9 +255,18 @@ impl Compaction {
 
     /// Neither defers checkpoints nor lets their distance grow with the state. Kept frames wait in
     /// memory for the next checkpoint, whose cost does not depend on the earlier ones.
-    pub(crate) const fn keep_frames(&mut self) {
+    pub(crate) fn keep_frames(&mut self) {
+        self.throttled_after = self.policy.log_bytes.max(UNSTORED_BYTES_MIN);
         self.worth = Worth::new(u64::MAX, self.state_bytes());
         (self.worth.ignores_cost, self.log_bytes_max) = (true, 0);
+    }
+
+    /// Returns when the next batch may be applied, if that is after `now`.
+    #[inline]
+    pub(crate) fn throttled_until(&self, now: Now) -> Option<Now> {
+        let excess = self.weight_since.checked_sub(self.throttled_after)?;
+        let delay = Duration::from_millis(excess / THROTTLED_BYTES_PER_MS);
+        Some(self.begun_at.saturating_add(delay)).filter(|at| *at > now && self.running.is_some())
     }
 
     pub(crate) const fn state_bytes(&self) -> u64 {

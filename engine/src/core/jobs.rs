@@ -97,8 +97,8 @@ impl<C: Responders> HostCore<C> {
         if !self.is_stopped() {
             let agreed = self.agreed_protocol();
             let Self { pool, admission, state, responders, .. } = self;
-            let check = |frames: &[Pending]| {
-                admission.check_against(frames.iter().map(Pending::frame), state, agreed)
+            let check = |frames: &[Pending], was_short| {
+                admission.check_against(frames.iter().map(Pending::frame), was_short, state, agreed)
             };
             pool.check_deferred(check, &mut responders.completed);
         }
@@ -167,8 +167,9 @@ impl<C: Responders> HostCore<C> {
 
     /// Starts a job if batches wait. This comes last in a turn, so that frames, reads and
     /// candidates get to see the state between any two jobs.
-    pub(super) fn lend_for_batches(&mut self) {
-        if self.can_advance() && self.is_next_for_job() {
+    pub(super) fn lend_for_batches(&mut self, now: Now) {
+        let is_throttled = self.checkpoints.schedule.throttled_until(now).is_some();
+        if self.can_advance() && self.is_next_for_job() && !is_throttled {
             let count = if self.jobs.reservation.is_some() { 1 } else { JOB_BATCHES_MAX };
             let batches = self.engine.next_batches(self.log.durable()).take(count);
             let last = self.integrity.comparison_target().filter(|it| *it > self.state.applied());

@@ -32,7 +32,7 @@ impl<C: Responders> HostCore<C> {
         let responder = self.responders.insert(Responder::Propose(responder));
         self.pool.add_one(frame, responder, deadline);
         if self.state.is_lent() {
-            self.pool.defer_check();
+            self.pool.defer_check(self.admission.is_short_of_space(&self.state));
         }
     }
 
@@ -53,7 +53,7 @@ impl<C: Responders> HostCore<C> {
         let responder = self.responders.insert(Responder::ProposeMany(responder));
         self.pool.add_many(frames, responder, deadline);
         if self.state.is_lent() {
-            self.pool.defer_check();
+            self.pool.defer_check(self.admission.is_short_of_space(&self.state));
         }
     }
 
@@ -144,7 +144,7 @@ impl<C: Responders> HostCore<C> {
     pub fn check_release(&self, position: Position) -> Result<(), AdminError> {
         let checked = match legacy::lacks_kept_frames(self.agreed_protocol()) {
             true => Err(ReleaseRefusal::NotKeeping),
-            false => self.state.check_released(position),
+            false => self.state.check_release(position),
         };
         checked.map_err(|refusal| AdminError::Refused { reason: refusal.to_string() })
     }

@@ -27,7 +27,7 @@ mod share;
 mod turns;
 mod waiters;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_driver_api::{Now, Placed};
 use quorate_replicator::limits::{BATCH_BYTES_MAX, BATCH_FRAMES_MAX, BATCH_RUNS_MAX};
@@ -76,8 +76,9 @@ pub(crate) struct Pool {
     copies: Copies,
     /// The newest batch or forward, until the meter takes it.
     dispatch: Option<Dispatch>,
-    /// Calls that arrived while a job had the state machine. Their frames must stay idle.
-    unchecked: BTreeSet<CallId>,
+    /// Calls that arrived while a job had the state machine, and whether space was short then.
+    /// Their frames must stay idle.
+    unchecked: BTreeMap<CallId, bool>,
 }
 
 /// Frames that have left the idle queue together.
@@ -177,14 +178,14 @@ impl Pool {
     }
 
     /// Notes that the state machine has not seen the frames of the call that was just added.
-    pub(crate) fn defer_check(&mut self) {
-        self.unchecked.extend(self.idle.back().map(|pending| pending.waiter.call));
+    pub(crate) fn defer_check(&mut self, is_short_of_space: bool) {
+        self.unchecked.extend(self.idle.back().map(|it| (it.waiter.call, is_short_of_space)));
     }
 
     /// Passes the frames of each such call to `check`, and fails the calls that it refuses.
     pub(crate) fn check_deferred(
         &mut self,
-        check: impl Fn(&[Pending]) -> Result<(), ProposeError>,
+        check: impl Fn(&[Pending], bool) -> Result<(), ProposeError>,
         completed: &mut Vec<Completion>,
     ) {
         if self.unchecked.is_empty() {
@@ -193,8 +194,8 @@ impl Pool {
         let is_same_call = |one: &Pending, next: &Pending| one.waiter.call == next.waiter.call;
         for frames in self.idle.make_contiguous().chunk_by(is_same_call) {
             let call = frames[0].waiter.call;
-            if self.unchecked.contains(&call)
-                && let Err(error) = check(frames)
+            if let Some(was_short) = self.unchecked.get(&call)
+                && let Err(error) = check(frames, *was_short)
             {
                 self.waiters.calls.refuse(call, &error, completed);
             }
@@ -609,7 +610,7 @@ impl Pool {
         let before = completed.len();
         if self.waiters.calls.expire(now, completed) > 0 {
             self.batches_with_retries = BATCHES_WITH_RETRIES;
-            self.unchecked.retain(|call| self.waiters.calls.waits(*call));
+            self.unchecked.retain(|call, _| self.waiters.calls.waits(*call));
             self.copies.note_expired(&self.waiters);
             self.waiters.drop_abandoned();
             self.forwards.recount(&mut self.waiters);

@@ -55,6 +55,7 @@ pub(super) struct Group {
 
 #[derive(Debug)]
 pub(crate) struct Hold {
+    /// The oldest version that this node proposes.
     pub(super) oldest: ProtocolVersion,
     /// The peers that are connected or too old, with the support that each has announced last.
     peers: BTreeMap<NodeId, Option<u8>>,

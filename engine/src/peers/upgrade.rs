@@ -46,9 +46,8 @@ pub(crate) struct Upgrade {
     node: NodeId,
     /// See [`CoreConfig::protocol_max`](crate::CoreConfig::protocol_max).
     supported: ProtocolVersion,
-    /// See [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min).
-    oldest: ProtocolVersion,
-    /// What `oldest` becomes once the group has a batch, and so a version.
+    /// See [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min). It applies once the group
+    /// has a batch, and so a version.
     usual_oldest: ProtocolVersion,
     /// The newest version that any member can support.
     newest: ProtocolVersion,
@@ -73,7 +72,6 @@ impl Upgrade {
         Self {
             node,
             supported: newest.max(oldest),
-            oldest,
             usual_oldest: oldest,
             newest: ProtocolVersion::NEWEST,
             hold: Hold::new(oldest),
@@ -92,29 +90,29 @@ impl Upgrade {
         self.newest = ProtocolVersion::newest_for(keeps_frames);
         self.supported = self.supported.min(self.newest);
         if keeps_frames && may_be_new {
-            (self.oldest, self.hold.oldest) = (self.supported, self.supported);
+            self.hold.oldest = self.supported;
         }
     }
 
     /// Finds out whether this node is held.
     #[inline]
     pub(crate) fn review(&mut self, state: &GroupState, engine: &EngineLoop) {
-        if state.has_batches() || self.limit < self.oldest {
-            (self.oldest, self.hold.oldest) = (self.usual_oldest, self.usual_oldest);
+        if state.has_batches() || self.limit < self.hold.oldest {
+            self.hold.oldest = self.usual_oldest;
         }
-        self.hold.cause = if state.protocol() >= self.oldest {
+        self.hold.cause = if state.protocol() >= self.hold.oldest {
             None
         } else {
             let (has_batches, may_members_lie) = (state.applied() > 0, engine.may_members_lie);
             let group = Group { has_batches, may_members_lie };
             let member = self.hold.causes(members(engine.get()), group).next();
-            member.or_else(|| (self.limit < self.oldest).then_some(Cause::FirstGroup))
+            member.or_else(|| (self.limit < self.hold.oldest).then_some(Cause::FirstGroup))
         };
     }
 
     /// Raises `agreed` to the oldest version that this node proposes, unless the node is held.
     fn at_least_oldest(&self, agreed: ProtocolVersion) -> ProtocolVersion {
-        if self.hold.cause.is_some() { agreed } else { agreed.max(self.oldest) }
+        if self.hold.cause.is_some() { agreed } else { agreed.max(self.hold.oldest) }
     }
 
     /// Returns the version of this node's next batch, in a group that is at version `current`.

@@ -39,18 +39,18 @@ impl GroupState {
 
     /// Checks a frame that may be a release. Every other frame passes.
     #[inline]
-    pub(super) fn check_release(&self, frame: &Frame) -> Result<(), ReleaseRefusal> {
+    pub(super) fn check_if_release(&self, frame: &Frame) -> Result<(), ReleaseRefusal> {
         let Some(position) = self.keeps_frames.then(|| released_by(frame)).flatten() else {
             return Ok(());
         };
         match self.kept {
             None => Err(ReleaseRefusal::NotKeeping),
-            Some(_) => self.check_released(position),
+            Some(_) => self.check_release(position),
         }
     }
 
     /// Checks that this history contains a position that is to be released.
-    pub(crate) fn check_released(&self, position: Position) -> Result<(), ReleaseRefusal> {
+    pub(crate) fn check_release(&self, position: Position) -> Result<(), ReleaseRefusal> {
         let is_reached = position.group == self.group && position.index <= self.applied();
         let place = self.place_of(position).filter(|_| is_reached);
         place.map(drop).ok_or(ReleaseRefusal::Unknown(position))

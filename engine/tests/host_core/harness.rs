@@ -223,6 +223,18 @@ impl Harness {
         first: u64,
         stored: Option<Stored>,
     ) -> Self {
+        let machine = Box::new(Journal::default());
+        Self::of_machine(machine, seed, config, (driver, driver_config), (entries, first), stored)
+    }
+
+    pub(crate) fn of_machine<D: EngineDriver>(
+        machine: Box<dyn StateMachine>,
+        seed: u64,
+        config: CoreConfig,
+        (driver, driver_config): (&D, &D::Config),
+        (entries, first): (Vec<Entry>, u64),
+        stored: Option<Stored>,
+    ) -> Self {
         let node = config.node;
         let log = Recovered { first, entries: entries.clone(), ..Recovered::default() };
         let mut readers = stored
@@ -239,14 +251,8 @@ impl Harness {
                 host,
             }
         });
-        let start = Start {
-            members: vec![node],
-            incarnation: [1; 16],
-            seed,
-            machine: Box::new(Journal::default()),
-            checkpoint,
-            log,
-        };
+        let start =
+            Start { members: vec![node], incarnation: [1; 16], seed, machine, checkpoint, log };
         let core = HostCore::open(config, driver, driver_config, start, Duration::ZERO).unwrap();
         let mut harness = Self {
             core,

@@ -6,6 +6,7 @@ mod halts;
 mod harness;
 mod holds;
 mod jobs;
+mod kept_frames;
 mod order;
 mod oversized;
 mod reads;

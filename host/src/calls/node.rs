@@ -32,7 +32,7 @@ use crate::calls::pinned::HostPinned;
 use crate::calls::routing::Routing;
 use crate::calls::{peer_status, proved};
 use crate::peers::snapshots::Snapshots;
-use crate::threads::command::{Command, ForGroup};
+use crate::threads::command::{Command, ForGroup, Proposed};
 use crate::threads::inbox::NotQueued;
 use crate::threads::shared::{BLOCKED_AFTER, Shared};
 use crate::threads::waiters::{AdminAnswer, Timed};
@@ -184,10 +184,6 @@ impl HostNode {
 #[async_trait]
 impl Backend for HostNode {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
-        if self.shared.is_space_short.load(Ordering::Relaxed) {
-            let propose = |left| self.propose_frame(frame.clone(), left);
-            return Box::pin(self.waiting_for_room(within, propose)).await;
-        }
         self.propose_frame(frame, within).await
     }
 
@@ -196,10 +192,6 @@ impl Backend for HostNode {
         frames: Vec<Frame>,
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
-        if self.shared.is_space_short.load(Ordering::Relaxed) {
-            let propose = |left| self.propose_frames(frames.clone(), left);
-            return Box::pin(self.waiting_for_room(within, propose)).await;
-        }
         self.propose_frames(frames, within).await
     }
 
@@ -210,7 +202,8 @@ impl Backend for HostNode {
         if is_close && self.admits(group, std::slice::from_ref(&close)).is_ok() {
             let (began, deadline) = self.begin_call(END_SESSION_TIMEOUT);
             let responder = Timed { sender: oneshot::channel().0, began };
-            let propose = ForGroup::Propose(HashedFrame::lazy(close), deadline, responder);
+            let propose =
+                ForGroup::Propose(Proposed::One(HashedFrame::lazy(close), responder), deadline);
             // A destructor runs no round, because its thread may hold any lock.
             self.shared.inbox.report_to_thread(Command::Group(group, propose));
         }

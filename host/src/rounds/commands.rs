@@ -10,9 +10,9 @@ use crate::disk::edits::Found;
 use crate::disk::room::Room;
 use crate::peers::snapshots::SnapshotReport;
 use crate::rounds::group_slot::GroupSlot;
-use crate::rounds::peer_reports::Report;
 use crate::rounds::held_calls::Groups;
-use crate::threads::command::{Command, ForGroup, NoCut};
+use crate::rounds::peer_reports::Report;
+use crate::threads::command::{Command, ForGroup, NoCut, Proposed};
 
 impl Rounds {
     /// Stops a group that has just restored a snapshot which this program must not use.
@@ -30,6 +30,9 @@ impl Rounds {
             time.finished(&command);
         }
         match command {
+            Command::Group(group, ForGroup::Propose(proposed, deadline)) if self.full => {
+                self.hold(now, vec![(group, proposed)], deadline);
+            }
             Command::Group(group, command) => {
                 self.schedule.wake(group);
                 match command {
@@ -60,10 +63,7 @@ impl Rounds {
                     self.continue_close(now, group);
                 }
             }
-            Command::ProposeSpread(parts, deadline) => {
-                let Self { groups, schedule, shared, .. } = self;
-                self.spreads.add(now, parts, deadline, Groups { slots: groups, schedule, shared });
-            }
+            Command::ProposeSpread(parts, deadline) => self.hold(now, parts, deadline),
             Command::Park(call) => self.parked.add(call),
             Command::Packet(from, group, packet, permit) => {
                 if let Some(network) = &mut self.network
@@ -109,6 +109,11 @@ impl Rounds {
                 self.begin_close(now);
             }
         }
+    }
+
+    fn hold(&mut self, now: Duration, parts: Vec<(usize, Proposed)>, deadline: Duration) {
+        let Self { groups, schedule, shared, .. } = self;
+        self.held.add(now, parts, deadline, Groups { slots: groups, schedule, shared });
     }
 
     fn prepare_log_read(&mut self) {

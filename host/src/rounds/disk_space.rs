@@ -67,7 +67,6 @@ impl Rounds {
         let space = room.decide(now, demands, &needs_log, is_backup_running);
         self.shared.status_cache().metrics.space = space;
         let actions = &room.actions;
-        self.shared.is_space_short.store(!actions.groups.is_empty(), Ordering::Relaxed);
         let allows_essential = actions.allows_essential && !self.backlog.is_disk_full();
         self.groups.iter_mut().for_each(|it| it.core.allow_essential_frames(allows_essential));
         for (group, (slot, action)) in self.groups.iter_mut().zip(&actions.groups).enumerate() {

@@ -8,7 +8,7 @@ use quorate_engine::{Answer, Effects, HostCore, MemberList, SubscriptionId};
 
 use crate::offline::READ_BYTES;
 use crate::peers::snapshots::SnapshotReport;
-use crate::threads::command::ForGroup;
+use crate::threads::command::{ForGroup, Proposed};
 use crate::threads::waiters::{Recipient, Subscriber, SubscriptionEvent, Waiters};
 
 /// The host's state for one group.
@@ -33,16 +33,22 @@ impl GroupSlot {
         }
     }
 
+    #[inline]
+    pub(crate) fn propose(&mut self, proposed: Proposed, deadline: Duration) {
+        let Self { core, effects, .. } = self;
+        match proposed {
+            Proposed::One(frame, responder) => core.propose(frame, deadline, responder, effects),
+            Proposed::Many(frames, responder) => {
+                core.propose_many(frames, deadline, responder, effects);
+            }
+        }
+    }
+
     /// Passes a command to the core.
     pub(crate) fn handle(&mut self, now: Duration, command: ForGroup) {
         let Self { core, effects, subscribers, .. } = self;
         match command {
-            ForGroup::Propose(frame, deadline, responder) => {
-                core.propose(frame, deadline, responder, effects);
-            }
-            ForGroup::ProposeMany(frames, deadline, responder) => {
-                core.propose_many(frames, deadline, responder, effects);
-            }
+            ForGroup::Propose(proposed, deadline) => self.propose(proposed, deadline),
             ForGroup::Read(level, deadline, responder) => {
                 core.read(now, level, deadline, responder, effects);
             }

@@ -1,7 +1,9 @@
-//! Admits a call with frames for several groups: either all of them, or none.
+//! Holds proposals that cannot be admitted yet, and admits each call as a whole or not at all.
 //!
-//! A state machine cannot check frames while it is in a job, and busy groups may never be out of
-//! their jobs at the same time. Each part is therefore checked when its own group allows it.
+//! 1. A state machine cannot check frames while it is in a job, and busy groups may never be out of
+//!    their jobs at the same time. Each part of a call is therefore checked when its group allows.
+//! 2. A call that finds no space waits if the next checkpoints will free some. That slows down
+//!    callers that write faster than the disk takes checkpoints.
 
 use std::time::Duration;
 
@@ -9,13 +11,17 @@ use quorate_replicator::{Decision, ProposeError, Resource};
 
 use crate::rounds::group_slot::GroupSlot;
 use crate::rounds::schedule::Schedule;
-use crate::threads::command::SpreadPart;
+use crate::threads::command::Proposed;
 use crate::threads::shared::Shared;
 
-/// The calls that wait for the end of a job, oldest first.
+/// How long before its deadline a call stops waiting for space. A client then still gets the
+/// refusal, instead of an unknown outcome.
+const REFUSAL_MARGIN: Duration = Duration::from_millis(20);
+
+/// The calls that wait, oldest first.
 #[derive(Debug)]
-pub(crate) struct Spreads {
-    waiting: Vec<Spread>,
+pub(crate) struct HeldCalls {
+    calls: Vec<Call>,
     frames: usize,
     frames_max: usize,
 }
@@ -28,76 +34,114 @@ pub(crate) struct Groups<'a> {
 }
 
 #[derive(Debug)]
-struct Spread {
-    /// Each part, and whether its state machine has checked it.
-    parts: Vec<(SpreadPart, bool)>,
+struct Call {
+    parts: Vec<Part>,
     deadline: Duration,
+    /// Whether a group has found no space for its part.
+    lacks_space: bool,
 }
 
-impl Spread {
+#[derive(Debug)]
+struct Part {
+    group: usize,
+    proposed: Proposed,
+    /// Whether the state machine has checked the frames.
+    is_checked: bool,
+}
+
+impl Call {
     fn frames(&self) -> usize {
-        self.parts.iter().map(|(part, _)| part.frames.len()).sum()
+        self.parts.iter().map(|part| part.proposed.frames().len()).sum()
+    }
+
+    /// Returns when the call stops waiting.
+    const fn waits_until(&self) -> Duration {
+        if self.lacks_space { self.deadline.saturating_sub(REFUSAL_MARGIN) } else { self.deadline }
+    }
+
+    /// Returns whether all groups admit their parts, or `false` if one cannot tell yet.
+    fn check(&mut self, slots: &[GroupSlot]) -> Result<bool, ProposeError> {
+        for Part { group, proposed, is_checked } in &mut self.parts {
+            let core = &slots[*group].core;
+            core.admits(proposed.frames())?;
+            *is_checked |= !core.is_in_job();
+        }
+        Ok(self.parts.iter().all(|part| part.is_checked))
     }
 }
 
-impl Spreads {
+impl HeldCalls {
     pub(crate) const fn new(frames_max: usize) -> Self {
-        Self { waiting: Vec::new(), frames: 0, frames_max }
+        Self { calls: Vec::new(), frames: 0, frames_max }
     }
 
-    pub(crate) fn deadline(&self) -> Option<Duration> {
-        self.waiting.iter().map(|spread| spread.deadline).min()
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.calls.is_empty()
     }
 
+    pub(crate) fn wake_at(&self) -> Option<Duration> {
+        self.calls.iter().map(Call::waits_until).min()
+    }
+
+    /// Takes a call, which has one part for each of its groups.
     pub(crate) fn add(
         &mut self,
         now: Duration,
-        parts: Vec<SpreadPart>,
+        parts: Vec<(usize, Proposed)>,
         deadline: Duration,
         mut groups: Groups<'_>,
     ) {
-        let parts = parts.into_iter().map(|part| (part, false)).collect();
-        self.advance_one(now, Spread { parts, deadline }, &mut groups);
+        let part = |(group, proposed)| Part { group, proposed, is_checked: false };
+        let call =
+            Call { parts: parts.into_iter().map(part).collect(), deadline, lacks_space: false };
+        let is_space_coming = groups.shared.status_cache().awaits_space();
+        self.advance_one(now, call, is_space_coming, &mut groups);
     }
 
     /// Goes on with the calls that wait. Call this between the end of a job and the group's turn.
     pub(crate) fn advance(&mut self, now: Duration, mut groups: Groups<'_>) {
+        let is_space_coming = groups.shared.status_cache().awaits_space();
         self.frames = 0;
-        for spread in std::mem::take(&mut self.waiting) {
-            self.advance_one(now, spread, &mut groups);
+        for call in std::mem::take(&mut self.calls) {
+            self.advance_one(now, call, is_space_coming, &mut groups);
         }
     }
 
     /// Proposes the frames, answers the call, or lets it wait.
-    fn advance_one(&mut self, now: Duration, mut spread: Spread, groups: &mut Groups<'_>) {
-        let mut check = |(part, is_checked): &mut (SpreadPart, bool)| {
-            let core = &groups.slots[part.group].core;
-            *is_checked |= !core.is_in_job();
-            core.admits(&part.frames)
+    fn advance_one(
+        &mut self,
+        now: Duration,
+        mut call: Call,
+        is_space_coming: bool,
+        groups: &mut Groups<'_>,
+    ) {
+        let mut admitted = match call.lacks_space && is_space_coming {
+            true => Err(ProposeError::StorageFull),
+            false => call.check(groups.slots),
         };
-        let mut admitted = spread.parts.iter_mut().try_for_each(&mut check);
-        let waits = admitted.is_ok() && spread.parts.iter().any(|(_, is_checked)| !is_checked);
-        if waits && now < spread.deadline {
-            let Self { waiting, frames, frames_max } = self;
-            if *frames < *frames_max {
-                *frames += spread.frames();
-                return waiting.push(spread);
+        call.lacks_space = admitted == Err(ProposeError::StorageFull);
+        let may_pass_later = admitted == Ok(false) || call.lacks_space && is_space_coming;
+        if may_pass_later && now < call.waits_until() {
+            if call.parts.iter().all(|part| part.proposed.is_abandoned()) {
+                return;
             }
-            let limit = *frames_max as u64;
+            if self.frames < self.frames_max {
+                self.frames += call.frames();
+                return self.calls.push(call);
+            }
+            let limit = self.frames_max as u64;
             admitted = Err(ProposeError::Overloaded { resource: Resource::Frames, limit });
         }
         if admitted.is_err() {
             groups.shared.status_cache().metrics.proposals_failed += 1;
         }
-        for (SpreadPart { group, frames, responder }, _) in spread.parts {
-            // A send fails only if the caller has stopped waiting.
+        for Part { group, proposed, .. } in call.parts {
             match &admitted {
-                Err(error) => drop(responder.send(Err(error.clone()))),
-                Ok(()) if waits => drop(responder.send(Ok(vec![Decision::Timeout; frames.len()]))),
-                Ok(()) => {
+                Err(error) => proposed.answer(Err(error.clone())),
+                Ok(false) => proposed.answer(Ok(Decision::Timeout)),
+                Ok(true) => {
                     groups.schedule.wake(group);
-                    let GroupSlot { core, effects, .. } = &mut groups.slots[group];
-                    core.propose_many(frames, spread.deadline, responder, effects);
+                    groups.slots[group].propose(proposed, call.deadline);
                 }
             }
         }

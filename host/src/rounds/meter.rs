@@ -49,8 +49,7 @@ impl Meter {
     #[inline]
     pub(crate) fn command(&mut self, now: Duration, group: usize, command: &ForGroup) {
         let began = match command {
-            ForGroup::Propose(_, _, responder) => responder.began,
-            ForGroup::ProposeMany(_, _, responder) => responder.began,
+            ForGroup::Propose(proposed, _) => proposed.began(),
             ForGroup::Checkpointed(..)
             | ForGroup::ExportFailed(_)
             | ForGroup::Snapshot(_)

@@ -29,8 +29,8 @@ pub(crate) enum Command {
     /// A command for the group with this index.
     Group(usize, ForGroup),
     /// Frames for several groups. Either all of them are admitted or none.
-    ProposeSpread(Vec<SpreadPart>, Duration),
-    /// A proposal that waits before it is admitted.
+    ProposeSpread(Vec<(usize, Proposed)>, Duration),
+    /// A proposal that waits for the end of a move.
     Park(ParkedCall),
     /// A packet from a peer, and the permit that counts it against the channel's queue limit.
     Packet(NodeId, usize, Packet, OwnedSemaphorePermit),
@@ -61,10 +61,7 @@ impl Command {
         let closed = ProposeError::Closed { submitted: false };
         // A send fails only if the caller has stopped waiting.
         match self {
-            Self::Group(_, ForGroup::Propose(_, _, responder)) => drop(responder.send(Err(closed))),
-            Self::Group(_, ForGroup::ProposeMany(_, _, responder)) => {
-                drop(responder.send(Err(closed)));
-            }
+            Self::Group(_, ForGroup::Propose(proposed, _)) => proposed.answer(Err(closed)),
             Self::Group(
                 _,
                 ForGroup::Admin(_, _, responder)
@@ -77,7 +74,7 @@ impl Command {
                 drop(responder.send(Err(AdminError::Closed)));
             }
             Self::ProposeSpread(parts, _) => {
-                parts.into_iter().for_each(|part| drop(part.responder.send(Err(closed.clone()))));
+                parts.into_iter().for_each(|(_, part)| part.answer(Err(closed.clone())));
             }
             _ => {}
         }
@@ -87,8 +84,7 @@ impl Command {
 /// A request or report for one group.
 #[derive(Debug)]
 pub(crate) enum ForGroup {
-    Propose(HashedFrame, Duration, Timed<ProposeAnswer>),
-    ProposeMany(Vec<HashedFrame>, Duration, Timed<ProposeManyAnswer>),
+    Propose(Proposed, Duration),
     Read(Consistency, Duration, Timed<ReadAnswer>),
     Decision(FrameId, Duration, oneshot::Sender<DecisionAnswer>),
     Subscribe(Scope, Cursor, Subscriber),
@@ -119,12 +115,46 @@ pub(crate) enum ForGroup {
     Installed(Result<Box<RecoveredCheckpoint>, String>),
 }
 
-/// One group's part of a call that spans several groups.
+/// The frames of one call for one group, and where their decisions go.
 #[derive(Debug)]
-pub(crate) struct SpreadPart {
-    pub(crate) group: usize,
-    pub(crate) frames: Vec<HashedFrame>,
-    pub(crate) responder: Timed<ProposeManyAnswer>,
+pub(crate) enum Proposed {
+    One(HashedFrame, Timed<ProposeAnswer>),
+    Many(Vec<HashedFrame>, Timed<ProposeManyAnswer>),
+}
+
+impl Proposed {
+    pub(crate) fn frames(&self) -> &[HashedFrame] {
+        match self {
+            Self::One(frame, _) => std::slice::from_ref(frame),
+            Self::Many(frames, _) => frames,
+        }
+    }
+
+    pub(crate) const fn began(&self) -> Duration {
+        match self {
+            Self::One(_, responder) => responder.began,
+            Self::Many(_, responder) => responder.began,
+        }
+    }
+
+    /// Returns whether the caller has stopped waiting.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        match self {
+            Self::One(_, responder) => responder.sender.is_closed(),
+            Self::Many(_, responder) => responder.sender.is_closed(),
+        }
+    }
+
+    /// Gives all frames the same answer, without proposing them.
+    pub(crate) fn answer(self, answer: ProposeAnswer) {
+        // A send fails only if the caller has stopped waiting.
+        match self {
+            Self::One(_, responder) => drop(responder.send(answer)),
+            Self::Many(frames, responder) => {
+                drop(responder.send(answer.map(|it| vec![it; frames.len()])));
+            }
+        }
+    }
 }
 
 /// The cut of each group, and a namespace whose [move is torn](Router::torn_move) at that instant.

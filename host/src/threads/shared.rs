@@ -33,8 +33,6 @@ pub(crate) struct Shared {
     pub(crate) log_holds: AtomicUsize,
     /// Whether the room needs the number of pages of each new checkpoint.
     pub(crate) counts_pages: AtomicBool,
-    /// Whether a proposal may find no room, and must be kept for another attempt.
-    pub(crate) is_space_short: AtomicBool,
     status_cache: Mutex<StatusCache>,
     checkpoint_query: Mutex<CheckpointQuery>,
 }
@@ -106,7 +104,6 @@ impl Shared {
             closed: watch::Sender::new(None),
             log_holds: AtomicUsize::new(0),
             counts_pages: AtomicBool::new(false),
-            is_space_short: AtomicBool::new(false),
             status_cache: Mutex::new(status_cache),
             checkpoint_query: Mutex::default(),
         }

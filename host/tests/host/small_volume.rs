@@ -154,14 +154,14 @@ async fn writer_that_outruns_a_checkpoint_waits_for_it() {
         }
     };
     let opener = async {
-        until("a write that waits", LONG, || node.admin().metrics().proposals_failed, |it| *it > 0)
-            .await;
+        until("a shortage", LONG, || node.health(), |it| *it == Health::StorageFull).await;
         let impatient = frame(SESSION, 2 * FRAMES, 0, Vec::new());
         let refused = node.propose(impatient, Duration::from_millis(100)).await;
         assert_eq!(refused, Err(ProposeError::StorageFull));
         drop(opener);
     };
     tokio::join!(writer, opener);
+    assert_eq!(node.admin().metrics().proposals_failed, 1, "a write that waits has not failed");
     cluster.close().await;
 }
 

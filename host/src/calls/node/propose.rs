@@ -10,58 +10,12 @@ use tokio::sync::oneshot;
 use tracing::{field, trace_span};
 
 use super::HostNode;
-use crate::threads::command::{Command, ForGroup, SpreadPart};
+use crate::threads::command::{Command, ForGroup, Proposed};
 use crate::threads::inbox::NotQueued;
-use crate::threads::parked::{ParkedCall, Until};
+use crate::threads::parked::ParkedCall;
 use crate::threads::waiters::{ProposeManyAnswer, Timed};
 
-/// How long before its deadline a proposal stops waiting for space. A client then still gets the
-/// refusal, instead of an unknown outcome.
-const REFUSAL_MARGIN: Duration = Duration::from_millis(20);
-
 impl HostNode {
-    /// Repeats a proposal that finds no room, unless the shortage outlasts the next checkpoint.
-    /// Callers that write faster than the disk takes checkpoints are thus slowed down.
-    pub(super) async fn waiting_for_room<T, F: Future<Output = Result<T, ProposeError>>>(
-        &self,
-        within: Duration,
-        propose: impl Fn(Duration) -> F,
-    ) -> Result<T, ProposeError> {
-        let deadline = self.deadline(within);
-        let left = || deadline.saturating_sub(self.clock.now());
-        loop {
-            let answer = propose(left()).await;
-            if !matches!(answer, Err(ProposeError::StorageFull)) {
-                return answer;
-            }
-            loop {
-                let (is_full, awaits_space) = {
-                    let status = self.shared.status_cache();
-                    (status.full, status.awaits_space())
-                };
-                if !is_full && !left().is_zero() {
-                    break;
-                }
-                let until = deadline.saturating_sub(REFUSAL_MARGIN);
-                if !awaits_space
-                    || left() <= REFUSAL_MARGIN
-                    || self.park(Until::Space, until).await.is_err()
-                {
-                    return answer;
-                }
-            }
-        }
-    }
-
-    /// Waits until a round finds that the condition holds, that the deadline has passed, or that
-    /// the node closes.
-    async fn park(&self, until: Until, deadline: Duration) -> Result<(), NotQueued> {
-        let (waker, woken) = oneshot::channel();
-        self.shared.inbox.request(Command::Park(ParkedCall { until, deadline, waker }))?;
-        self.watchdog.wait(woken, deadline).await;
-        Ok(())
-    }
-
     pub(super) async fn propose_frame(
         &self,
         mut frame: Frame,
@@ -81,7 +35,10 @@ impl HostNode {
         self.admits(group, std::slice::from_ref(&frame))?;
         let answer = self.enqueue(group, |sender| {
             // Hash a large frame on the caller's thread too.
-            ForGroup::Propose(HashedFrame::lazy(frame), deadline, Timed { sender, began })
+            ForGroup::Propose(
+                Proposed::One(HashedFrame::lazy(frame), Timed { sender, began }),
+                deadline,
+            )
         });
         let answer = answer.map_err(|refused| self.propose_refused(refused))?;
         let Some(answer) = self.watchdog.wait(answer, deadline).await else {
@@ -117,7 +74,8 @@ impl HostNode {
         frames.iter_mut().for_each(|frame| frame.shard.clear_address());
         self.admits(group, &frames)?;
         let (count, frames) = (frames.len(), frames.into_iter().map(HashedFrame::lazy).collect());
-        let propose = |sender| ForGroup::ProposeMany(frames, deadline, Timed { sender, began });
+        let propose =
+            |sender| ForGroup::Propose(Proposed::Many(frames, Timed { sender, began }), deadline);
         let answer =
             self.enqueue(group, propose).map_err(|refused| self.propose_refused(refused))?;
         self.decisions(answer, count, deadline).await
@@ -158,8 +116,11 @@ impl HostNode {
             if self.clock.now() >= call.1 {
                 return Ok(false);
             }
-            let moved = Until::Moved(Arc::clone(router), Box::new(frame.clone()));
-            self.park(moved, call.1).await.map_err(|refused| self.propose_refused(refused))?;
+            let (waker, woken) = oneshot::channel();
+            let (router, frame) = (Arc::clone(router), Box::new(frame.clone()));
+            let park = Command::Park(ParkedCall { router, frame, deadline: call.1, waker });
+            self.shared.inbox.request(park).map_err(|refused| self.propose_refused(refused))?;
+            self.watchdog.wait(woken, call.1).await;
         }
         Ok(true)
     }
@@ -197,7 +158,7 @@ impl HostNode {
             let (sender, answer) = oneshot::channel();
             answers.push((group, answer, frames.len()));
             let frames = frames.into_iter().map(HashedFrame::lazy).collect();
-            parts.push(SpreadPart { group, frames, responder: Timed { sender, began } });
+            parts.push((group, Proposed::Many(frames, Timed { sender, began })));
         }
         self.shared
             .inbox
