@@ -1,7 +1,6 @@
 //! Proposes frames in the name of a principal.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::io;
 use std::pin::Pin;
 use std::slice;
@@ -26,6 +25,32 @@ use crate::machine::outcome::Outcome;
 
 /// The future of [`Backend::propose`].
 type Proposing<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;
+
+const REUSED: Decision = Decision::Reject(Rejection::IdReused);
+
+/// Why a proposal has failed.
+enum Failure {
+    /// The access policy refuses it.
+    Denied(Denial),
+    Other(ProposeError),
+}
+
+impl From<ProposeError> for Failure {
+    /// Recognises a denial in the text that `StateMachine::validate` has returned.
+    fn from(error: ProposeError) -> Self {
+        let ProposeError::Invalid { reason } = &error else { return Self::Other(error) };
+        Denial::from_reason(reason).map_or(Self::Other(error), Self::Denied)
+    }
+}
+
+impl From<Failure> for ProposeError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Denied(denial) => Self::Invalid { reason: denial.message },
+            Failure::Other(error) => error,
+        }
+    }
+}
 
 /// A node's backend, as one authenticated principal may use it.
 ///
@@ -87,42 +112,39 @@ impl Caller {
     ) -> impl Future<Output = Result<Decision, ProposeError>> + Send {
         async move {
             let started = self.now();
+            let outcome = self.propose_once(&frame, within).await;
+            if !matches!(outcome, Err(Failure::Denied(_)) | Ok(REUSED)) {
+                return Ok(outcome?);
+            }
             // The rare steps are boxed, so that this future stays small.
-            let rest = match self.propose_once(&frame, within).await {
-                outcome if is_denied(&outcome) || is_reused(&outcome) => {
-                    Box::pin(self.reconsider(frame, outcome, started, within))
-                }
-                outcome => return outcome,
-            };
-            rest.await
+            Box::pin(self.reconsider(frame, outcome, started, within)).await
         }
     }
 
     /// Checks a denial or a reused id, either of which may be due to a change of the policy.
+    ///
+    /// A session cannot do this, because only the node knows how old its copy of the policy is.
     async fn reconsider(
         &self,
         frame: Frame,
-        mut outcome: Result<Decision, ProposeError>,
+        mut outcome: Result<Decision, Failure>,
         started: Instant,
         within: Duration,
     ) -> Result<Decision, ProposeError> {
-        let left = || within.saturating_sub(self.now() - started);
-        if is_denied(&outcome) && self.refresh(slice::from_ref(&frame), &left).await {
+        let (frames, left) =
+            (slice::from_ref(&frame), || within.saturating_sub(self.now() - started));
+        if matches!(outcome, Err(Failure::Denied(_))) && self.refresh(frames, &left).await {
             outcome = self.propose_once(&frame, left()).await;
         }
-        if is_reused(&outcome) {
-            return Ok(self.resolve_reuse(frame, left()).await);
+        match outcome.map_err(|failure| self.explain(frames, failure))? {
+            REUSED => Ok(self.resolve_reuse(frame, left()).await),
+            decision => Ok(decision),
         }
-        self.explain(slice::from_ref(&frame), outcome)
     }
 
     /// Replaces a denial if the rules were made under another kind of driver. They then deny every
     /// write, and no grant can help.
-    fn explain<T>(
-        &self,
-        frames: &[Frame],
-        outcome: Result<T, ProposeError>,
-    ) -> Result<T, ProposeError> {
+    fn explain(&self, frames: &[Frame], failure: Failure) -> Failure {
         let is_locked_out = |frame: &Frame| {
             let policy = self.shards.policy(&frame.shard);
             frame.role() == FrameRole::Mutation
@@ -130,48 +152,46 @@ impl Caller {
                 && policy.is_enforced()
                 && policy.has_keys() == self.is_believed()
         };
-        if is_denied(&outcome) && frames.iter().any(is_locked_out) {
-            let reason = Denial::lockout(self.is_believed()).message;
-            return Err(ProposeError::Invalid { reason });
+        match failure {
+            Failure::Denied(_) if frames.iter().any(is_locked_out) => {
+                Failure::Denied(Denial::lockout(self.is_believed()))
+            }
+            failure => failure,
         }
-        outcome
     }
 
-    fn propose_once(&self, frame: &Frame, within: Duration) -> Proposing<'_> {
-        match self.prepare(frame) {
-            Ok(frame) => self.backend.propose(frame, within),
-            Err(error) => Box::pin(ready(Err(error))),
-        }
+    async fn propose_once(&self, frame: &Frame, within: Duration) -> Result<Decision, Failure> {
+        let proposing = self.backend.propose(self.prepare(frame)?, within);
+        Ok(proposing.await?)
     }
 
     async fn propose_many_once(
         &self,
         frames: &[Frame],
         within: Duration,
-    ) -> Result<Vec<Decision>, ProposeError> {
+    ) -> Result<Vec<Decision>, Failure> {
         let frames = frames.iter().map(|frame| self.prepare(frame)).collect::<Result<_, _>>()?;
-        self.backend.propose_many(frames, within).await
+        Ok(self.backend.propose_many(frames, within).await?)
     }
 
     /// Returns the frame as it enters the log.
-    fn prepare(&self, frame: &Frame) -> Result<Frame, ProposeError> {
-        let refuse = |denial: Denial| ProposeError::Invalid { reason: denial.message };
+    fn prepare(&self, frame: &Frame) -> Result<Frame, Failure> {
         let name = self.principal();
         if let Some(group) = frame.shard.address()
             && self.shards.policies.of(group).version() == 0
         {
             // An added group has no policy until an administrator copies it there.
             let policy = self.shards.policies.of(GroupId::new(0));
-            policy.check_all(name, Right::Admin).map_err(refuse)?;
+            policy.check_all(name, Right::Admin).map_err(Failure::Denied)?;
         }
         match frame.role() {
             FrameRole::Mutation => match Attributed::decode(&frame.payload) {
                 Some(author) if author.principal != name && !self.is_embedded => {
                     let detail = format_args!("{name} cannot write as {}", author.principal);
-                    return Err(refuse(Denial::forbidden(detail)));
+                    return Err(Failure::Denied(Denial::forbidden(detail)));
                 }
                 None if self.shards.has_policy() || is_change(operation_of(&frame.payload)) => {
-                    return self.attribute(frame);
+                    return self.attribute(frame).map_err(Failure::Other);
                 }
                 Some(_) | None => {}
             },
@@ -179,7 +199,7 @@ impl Caller {
             FrameRole::OpenSession if self.shards.has_policy() => {
                 let policy = self.shards.policy(&frame.shard);
                 if !policy.allows_any(name, Right::Write) {
-                    policy.check(name, Right::Write, &frame.shard).map_err(refuse)?;
+                    policy.check(name, Right::Write, &frame.shard).map_err(Failure::Denied)?;
                 }
             }
             FrameRole::OpenSession | FrameRole::CloseSession => {}
@@ -223,12 +243,12 @@ impl Caller {
     async fn resolve_reuse(&self, frame: Frame, within: Duration) -> Decision {
         let is_plain = Attributed::decode(&frame.payload).is_none();
         if !(self.shards.has_policy() && is_plain && self.is_believed()) {
-            return Decision::Reject(Rejection::IdReused);
+            return REUSED;
         }
         let Ok(attributed) = self.attribute(&frame) else { return Decision::Timeout };
         let started = self.now();
         match self.backend.propose(attributed, within).await {
-            Ok(Decision::Reject(Rejection::IdReused)) => {}
+            Ok(REUSED) => {}
             outcome => return outcome.unwrap_or(Decision::Timeout),
         }
         let policy = self.shards.policy(&frame.shard);
@@ -237,14 +257,6 @@ impl Caller {
         let decision = self.backend.propose(frame, left).await.unwrap_or(Decision::Timeout);
         if may_read { decision } else { without_reply(decision) }
     }
-}
-
-fn is_denied<T>(outcome: &Result<T, ProposeError>) -> bool {
-    matches!(outcome, Err(ProposeError::Invalid { reason }) if Denial::from_reason(reason).is_some())
-}
-
-const fn is_reused(outcome: &Result<Decision, ProposeError>) -> bool {
-    matches!(outcome, Ok(Decision::Reject(Rejection::IdReused)))
 }
 
 /// Removes what a decision reveals about a namespace.
@@ -288,12 +300,12 @@ impl Backend for Caller {
         let started = self.now();
         let left = || within.saturating_sub(self.now() - started);
         let mut outcome = self.propose_many_once(&frames, within).await;
-        if is_denied(&outcome) && self.refresh(&frames, &left).await {
+        if matches!(outcome, Err(Failure::Denied(_))) && self.refresh(&frames, &left).await {
             outcome = self.propose_many_once(&frames, left()).await;
         }
-        let mut decisions = self.explain(&frames, outcome)?;
+        let mut decisions = outcome.map_err(|failure| self.explain(&frames, failure))?;
         for (decision, frame) in decisions.iter_mut().zip(frames) {
-            if matches!(decision, Decision::Reject(Rejection::IdReused)) {
+            if *decision == REUSED {
                 *decision = self.resolve_reuse(frame, left()).await;
             }
         }
