@@ -115,15 +115,15 @@ impl Session {
         payload: impl Into<Bytes>,
         valid_until: Option<LogTime>,
     ) -> Attempt {
-        let (group, mut shard) = (self.backend.group(shard), shard.clone());
-        let follows = valid_until.is_none().then_some(&mut shard);
-        let (ticket, id) = Ticket::new(Arc::clone(&self.pool), group, follows);
-        Attempt {
-            frame: Frame { valid_until, ..Frame::new(id, shard, payload.into()) },
-            ticket: Arc::new(ticket),
-            health: None,
-            earlier_payloads: Vec::new(),
-        }
+        let ticket = self.ticket(shard, valid_until.is_none());
+        let mut attempt = Attempt::new(ticket, shard, payload.into());
+        attempt.frame.valid_until = valid_until;
+        attempt
+    }
+
+    fn ticket(&self, shard: &ShardKey, follows_move: bool) -> Arc<Ticket> {
+        let group = self.backend.group(shard);
+        Arc::new(Ticket::new(Arc::clone(&self.pool), group, follows_move.then_some(shard)))
     }
 
     /// Proposes the frame of an attempt, for the first time or again.
@@ -182,14 +182,7 @@ impl Session {
         attempt: &Attempt,
         within: Duration,
     ) -> Result<Decision, SessionError> {
-        self.decide_owned(attempt.clone(), within).await
-    }
-
-    async fn decide_owned(
-        &self,
-        mut attempt: Attempt,
-        within: Duration,
-    ) -> Result<Decision, SessionError> {
+        let mut attempt = attempt.clone();
         let decision = self.run(&mut attempt, within).await?;
         self.judge(&attempt.frame, decision)
     }

@@ -24,6 +24,15 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    #[inline]
+    pub(super) fn new(ticket: Arc<Ticket>, shard: &ShardKey, payload: Bytes) -> Self {
+        let state = lock(&ticket.state);
+        let shard = if state.is_redirected { shard.in_group(state.group) } else { shard.clone() };
+        let frame = Frame::new(state.id, shard, payload);
+        drop(state);
+        Self { frame, ticket, health: None, earlier_payloads: Vec::new() }
+    }
+
     /// Returns the frame as it is proposed.
     pub fn frame(&self) -> &Frame {
         lock(&self.ticket.pool).keep_open();
@@ -52,7 +61,7 @@ struct TicketState {
     id: FrameId,
     /// The only group that may receive `id`.
     group: GroupId,
-    /// Whether `group` differs from the one that the attempt began with.
+    /// Whether the frame must be addressed to `group`, because its namespace has moved.
     is_redirected: bool,
     signer: Option<Arc<Signer>>,
     /// The number of proposals in progress.
@@ -68,20 +77,16 @@ impl TicketState {
 }
 
 impl Ticket {
-    /// Returns a ticket for a new id in `group`, and that id. If the session knows that `shard` has
-    /// moved, the ticket is for its new group, and `shard` is addressed to it.
-    pub(super) fn new(
-        pool: Arc<Mutex<Pool>>,
-        group: GroupId,
-        shard: Option<&mut ShardKey>,
-    ) -> (Self, FrameId) {
+    /// Returns a ticket for a new id in `group`. If the session knows that `shard` has moved, the
+    /// ticket is for its new group.
+    pub(super) fn new(pool: Arc<Mutex<Pool>>, group: GroupId, shard: Option<&ShardKey>) -> Self {
         let mut locked = lock(&pool);
-        let group = shard.and_then(|shard| locked.address(shard)).unwrap_or(group);
+        let moved_to = shard.and_then(|shard| locked.moved_to(shard));
+        let (group, is_redirected) = (moved_to.unwrap_or(group), moved_to.is_some());
         let (id, signer) = locked.assign(group);
         drop(locked);
-        let state =
-            TicketState { id, group, is_redirected: false, signer, running: 0, submitted: false };
-        (Self { pool, state: Mutex::new(state) }, id)
+        let state = TicketState { id, group, is_redirected, signer, running: 0, submitted: false };
+        Self { pool, state: Mutex::new(state) }
     }
 
     /// Replaces the id `rejected` with one in `group`, to which `shard` has moved.

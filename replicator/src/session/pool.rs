@@ -62,15 +62,13 @@ impl Pool {
         self.sessions[0].id
     }
 
-    /// Addresses `shard` to the group that it is known to have moved to, and returns that group.
+    /// Returns the group that `shard` is known to have moved to, unless it has an address.
     #[inline]
-    pub(super) fn address(&self, shard: &mut ShardKey) -> Option<GroupId> {
+    pub(super) fn moved_to(&self, shard: &ShardKey) -> Option<GroupId> {
         if self.moves.is_empty() || shard.address().is_some() {
             return None;
         }
-        let group = *self.moves.get(shard)?;
-        *shard = shard.in_group(group);
-        Some(group)
+        self.moves.get(shard).copied()
     }
 
     pub(super) fn record_move(&mut self, shard: &ShardKey, group: GroupId) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::attempt::Ticket;
 use super::{Attempt, Session, SessionError};
 use crate::limits::DEFAULT_TIMEOUT;
 use crate::{Decision, ShardKey};
@@ -24,7 +25,7 @@ pub struct Proposal {
     namespace: ShardKey,
     payload: Bytes,
     within: Duration,
-    attempt: Arc<OnceLock<Attempt>>,
+    ticket: Arc<OnceLock<Arc<Ticket>>>,
 }
 
 impl Proposal {
@@ -34,7 +35,7 @@ impl Proposal {
     /// [`Stateless`](crate::Stateless) takes any bytes.
     pub fn new(namespace: &ShardKey, payload: impl Into<Bytes>) -> Self {
         let (namespace, payload) = (namespace.clone(), payload.into());
-        Self { namespace, payload, within: DEFAULT_TIMEOUT, attempt: Arc::default() }
+        Self { namespace, payload, within: DEFAULT_TIMEOUT, ticket: Arc::default() }
     }
 
     /// Sets how long each call waits for the decision.
@@ -64,12 +65,11 @@ impl Session {
     /// # Cancel safety
     ///
     /// As [`decide`](Self::decide).
-    pub fn decide_proposal(
-        &self,
-        proposal: &Proposal,
-    ) -> impl Future<Output = Result<Decision, SessionError>> + use<'_> {
-        let Proposal { namespace, payload, within, attempt } = proposal;
-        let attempt = attempt.get_or_init(|| self.begin(namespace, payload.clone(), None));
-        self.decide_owned(attempt.clone(), *within)
+    pub async fn decide_proposal(&self, proposal: &Proposal) -> Result<Decision, SessionError> {
+        let Proposal { namespace, payload, .. } = proposal;
+        let ticket = proposal.ticket.get_or_init(|| self.ticket(namespace, true));
+        let mut attempt = Attempt::new(Arc::clone(ticket), namespace, payload.clone());
+        let decision = self.run(&mut attempt, proposal.within).await?;
+        self.judge(&attempt.frame, decision)
     }
 }
