@@ -1,9 +1,10 @@
 //! Simulates whole nodes with `Stateless`, each of which has a handler with a store of its own.
 //!
 //! 1. Each handler gets exactly the accepted frames after its cursor, once and in order, through
-//!    stalls, power cuts, snapshots, new nodes, driver switches, restores and full disks.
-//! 2. A handler meets `Compacted` only if it is behind a release, or ahead of a restored
-//!    backup. The copy that was released last then works.
+//!    stalls, power cuts, snapshots, new nodes, driver switches, restores, recoveries and full
+//!    disks.
+//! 2. A handler meets `Compacted` only if it is behind a release, or ahead of a restored or
+//!    recovered history. The copy that was released last then works.
 //! 3. Checkpoints at one index are equal on all nodes, also across the rise to protocol version 7.
 //!    A new cluster begins with that version, even if announcements are lost.
 //! 4. With regular releases, a small volume never fills. A full one recovers by a release.
@@ -98,6 +99,7 @@ impl Run<'_> {
                 5 => self.late_handler().await?,
                 6 => self.grow().await?,
                 7 => self.switch().await?,
+                _ if self.nodes.members.len() > 1 && self.rng.bool() => self.recover().await?,
                 _ => self.restore().await?,
             }
             self.load().await?;
@@ -125,19 +127,22 @@ impl Run<'_> {
         *self.rng.choice(self.nodes.running.keys()).expect("a node is running")
     }
 
+    fn next_proposal(&mut self) -> Proposal {
+        self.last_number += 1;
+        // All frames of a call may share a batch, which must fit in half a segment.
+        let largest = self.nodes.host.log.segment_bytes as usize / 20;
+        let size_max = [100, 3000, largest][self.rng.usize(..3)];
+        let namespace =
+            ShardKey::new("acme", &self.rng.u8(..self.namespaces).to_string()).expect("valid");
+        Proposal::new(&namespace, payload(self.last_number, self.rng.usize(..size_max)))
+    }
+
     /// Proposes some frames at once. Returns how many were not accepted.
     async fn write(&mut self, count: usize) -> Checked<usize> {
         let mut writes = JoinSet::new();
         for _ in 0..count {
-            self.last_number += 1;
-            let (number, id) = (self.last_number, self.any_running());
-            // All frames of a call may share a batch, which must fit in half a segment.
-            let largest = self.nodes.host.log.segment_bytes as usize / 20;
-            let size_max = [100, 3000, largest][self.rng.usize(..3)];
-            let namespace =
-                ShardKey::new("acme", &self.rng.u8(..self.namespaces).to_string()).expect("valid");
-            let proposal = Proposal::new(&namespace, payload(number, self.rng.usize(..size_max)));
-            let replicator = self.nodes.replicator(id);
+            let (id, proposal) = (self.any_running(), self.next_proposal());
+            let (number, replicator) = (self.last_number, self.nodes.replicator(id));
             writes.spawn(async move { (number, replicator.propose(&proposal).await) });
         }
         let mut failures = 0;
@@ -352,6 +357,44 @@ impl Run<'_> {
             false => self.views[&FIRST].doubt(),
         }
         self.start(FIRST).await
+    }
+
+    /// Recovers from a node whose last entries no quorum has, and gives it the store of another
+    /// node's handler. That store may have other frames at the same indexes.
+    async fn recover(&mut self) -> Checked {
+        self.record("recoveries");
+        self.compare_views().await?;
+        let (first, other) = (self.nodes.replicator(FIRST), self.nodes.members[1]);
+        for group in (0..self.nodes.host.groups).map(GroupId::new) {
+            // Only a leader stores entries by itself. If the transfer fails, the case is easier.
+            let _ = first.admin().transfer(group, FIRST, Duration::from_secs(2)).await;
+        }
+        self.catch_up(FIRST).await?;
+        let accepted = self.accepted.clone();
+        self.nodes.isolate_first();
+        for _ in 0..self.rng.usize(..12) {
+            let _ = first.propose(&self.next_proposal().within(Duration::from_millis(10))).await;
+        }
+        for _ in 0..self.rng.usize(..3) {
+            let _ = self.nodes.replicator(other).propose(&self.next_proposal()).await;
+        }
+        sleep(Duration::from_millis(100)).await;
+        let inherited = View::new(self.views[&other].store());
+        self.nodes.recover().await?;
+        self.accepted = accepted;
+
+        let mut stores = Vec::new();
+        inherited.doubt();
+        for view in [inherited, View::new(self.copy.clone())] {
+            self.views = BTreeMap::from([(FIRST, view)]);
+            self.start(FIRST).await?;
+            self.compare_views().await?;
+            stores.push(self.views[&FIRST].store());
+        }
+        match stores[0].agrees_with(&stores[1]) {
+            true => Ok(()),
+            false => violation(format!("the store of {other} has frames of the lost history")),
+        }
     }
 
     /// Begins below protocol version 7, as a cluster of an earlier release, and upgrades each node.

@@ -1,11 +1,12 @@
 //! `Stateless` keeps frames until they are released. The simulator adds faults and clusters.
 
+use std::os::unix::fs::FileExt as _;
 use std::sync::mpsc;
 use std::time::Duration;
 
 use quorate::{
     Accepted, AdminError, Config, Cursor, ErrorKind, Node, Position, Scope, ShardKey, Stateless,
-    SubscribeError,
+    SubscribeError, SubscriptionEnd,
 };
 use quorate_replicator::limits::{FRAME_BYTES_MAX, KEPT_IN_MEMORY_BYTES_MAX};
 
@@ -168,4 +169,35 @@ async fn cursor_that_is_wrong_in_one_group_releases_nothing_in_the_others() {
         .await
         .unwrap_err();
     assert!(node.metrics().groups[valid.group.number() as usize].kept_bytes > 0);
+}
+
+#[tokio::test]
+async fn damaged_page_ends_the_subscription_before_any_later_frame() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = durable(&directory);
+    let node = Node::open_with(config.clone(), Stateless).await.unwrap();
+    let mut last = None;
+    // The cache of the checkpoint holds half of these.
+    for number in 1..=u8::MAX {
+        last = Some(accept(&node, &tasks(), &[number; 60_000]).await);
+    }
+    let node = drop_log(node, &mut config, "raft").await;
+    let path = config.node.data_dir.join("switched-1/checkpoint/g0.redb");
+    let (bytes, file) = (std::fs::read(&path), std::fs::File::options().write(true).open(&path));
+    let is_payload = |block: &[u8]| block[0] >= 50 && *block == [block[0]; 4096];
+    for (block, _) in (0..).zip(bytes.unwrap().chunks(4096)).filter(|(_, it)| is_payload(it)) {
+        file.as_ref().unwrap().write_all_at(&[0], block * 4096).unwrap();
+    }
+
+    let (sender, handled) = mpsc::channel();
+    let subscribed = node.subscribe(Scope::All, Cursor::beginning(), move |frames, _| {
+        frames.iter().try_for_each(|it| Ok(sender.send(it.frame.payload.clone())?))
+    });
+    let subscription = subscribed.await.unwrap();
+    subscription.wait_handled(last.unwrap()).await.unwrap_err();
+    let end = subscription.ended().await;
+    assert!(matches!(end, SubscriptionEnd::Faulted { .. }), "{end}");
+    for (number, payload) in (1..=u8::MAX).zip(handled.try_iter()) {
+        assert!(payload == [number; 60_000][..], "frame {number}");
+    }
 }

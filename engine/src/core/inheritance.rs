@@ -1,6 +1,6 @@
 //! The core's part in a driver switch.
 
-use quorate_replicator::Timeline;
+use quorate_replicator::{Timeline, planted};
 
 use super::HostCore;
 use crate::calls::responders::Responders;
@@ -53,6 +53,7 @@ impl<C: Responders> HostCore<C> {
         let left_behind = members.filter(|member| *member != node).collect();
         // A recovery also applies entries that no quorum may have.
         let decided = self.checkpoints.schedule.stored().max(self.state.witnessed());
+        planted!(RecoveryTrustsTail, decided = self.state.applied());
         fork.map(|timeline| hand_over::fork(&mut self.state, timeline)).transpose()?;
         HandOver::new(self.state, node, (missing, decided), left_behind)
     }

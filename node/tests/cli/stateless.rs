@@ -4,6 +4,7 @@ use std::sync::mpsc;
 
 use quorate::{Config, Cursor, Node, Position, Scope, ShardKey, Stateless, SubscribeError};
 
+use crate::common::process::free_addresses;
 use crate::common::{Ended, TestDir};
 
 const SMALL_LOG: &str = "log = { segment_bytes = 8_388_608, spares = 1 }";
@@ -69,4 +70,22 @@ async fn data_is_released_switched_and_restored_and_each_unreleased_cursor_stays
     }
     quorate(&place, 0, "release --all --data-dir restored");
     assert_eq!(open(&place, "restored", "local").await.metrics().groups[0].kept_bytes, 0);
+}
+
+#[tokio::test]
+async fn data_is_recovered_and_grows_into_a_cluster_with_its_frames() {
+    let place = TestDir::new();
+    let node = open(&place, "data", "raft").await;
+    let frames = vec![append(&node).await.index, append(&node).await.index];
+    node.close().await.unwrap();
+    quorate(&place, 0, "recover --survivor n1 --accept-data-loss --driver raft --data-dir data");
+    let nodes = format!("n1={}", free_addresses(1)[0]);
+    quorate(&place, 0, &format!("init-cluster --from data --nodes {nodes} --out cluster"));
+
+    let file = Config::builder().file(place.path("cluster/n1/node.toml"));
+    let mut config = file.unwrap().build().unwrap();
+    (config.log.segment_bytes, config.log.spares) = (8 << 20, 1);
+    let node = Node::open_with(config, Stateless).await.unwrap();
+    assert_eq!(follow(&node, Cursor::beginning()).await, Ok(frames));
+    node.close().await.unwrap();
 }

@@ -135,6 +135,8 @@ bugs! {
         "a read of kept frames claims to cover the batch after the checkpoint";
     LogResumesEarly, "log-resumes-early", Frames,
         "after the kept frames, a subscriber reads the last of their batches again";
+    RecoveryTrustsTail, "recovery-trusts-tail", Frames,
+        "after a recovery, a cursor within the undecided entries stays valid";
     LogTimeBack, "log-time-back", Cluster, "log time follows the clock of the proposer";
     LogTimeNotRestored, "log-time-not-restored", Local,
         "log time is not restored from a checkpoint";

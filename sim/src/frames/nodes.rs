@@ -1,4 +1,4 @@
-//! Whole nodes with `Stateless`: starts, power cuts, driver switches, backups and restores.
+//! Whole nodes with `Stateless`: starts, power cuts, driver switches, restores and recoveries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -183,11 +183,32 @@ impl Nodes {
 
     /// Closes the only node, and switches its directory to the driver `to`.
     pub(super) async fn switch(&mut self, to: Driver) -> Checked {
+        self.hand_over(to, SwitchOptions::default()).await
+    }
+
+    /// Cuts [`FIRST`] off from the others.
+    pub(super) fn isolate_first(&self) {
+        self.hub.disconnect(FIRST);
+    }
+
+    /// Destroys all other nodes, and continues from the whole log of [`FIRST`].
+    pub(super) async fn recover(&mut self) -> Checked {
+        for id in self.members.clone().into_iter().filter(|id| *id != FIRST) {
+            self.crash(id).await;
+        }
+        self.disks.retain(|id, _| *id == FIRST);
+        self.hub.reconnect(FIRST);
+        let mut options = SwitchOptions::default();
+        options.from_this_replica = true;
+        self.hand_over(Driver::Local, options).await
+    }
+
+    async fn hand_over(&mut self, to: Driver, mut options: SwitchOptions) -> Checked {
         let node = self.running.remove(&FIRST).expect("the only node runs");
         node.backend.close().await.or_else(|error| violation(error.to_string()))?;
         node.transport.close().await;
         let backup = tempfile::tempdir().expect("a temporary directory can be created");
-        let (env, mut options) = (self.env(FIRST), SwitchOptions::default());
+        let env = self.env(FIRST);
         options.backup = Some(backup.path().to_owned());
         let left = hosted!(self, self.driver, FIRST, |hosted, config| {
             hosted.leave(&config, &env, &stateless, &options)
