@@ -30,7 +30,7 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// - [`AdminError::Refused`] if the state machine keeps no frames, or if the cluster's history
-    ///   does not contain `cursor`.
+    ///   has no such positions. A cursor does not name its cluster, so take it from this one.
     /// - [`AdminError::Unfinished`] if a group does not decide in time.
     ///
     /// # Cancel safety

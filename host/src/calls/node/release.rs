@@ -49,10 +49,15 @@ impl HostNode {
         call @ (_, deadline): (Duration, Duration),
     ) -> Result<Option<(&'a ShardKey, Position)>, AdminError> {
         let group = self.group(shard);
+        if cursor.position(group).is_none() && !cursor.is_from_now() {
+            return Ok(None);
+        }
         // This node may lag behind the handler that the cursor is from.
         let now = self.barrier(group, Consistency::Linearizable, call).await.map_err(unfinished)?;
-        let position = cursor.position(group).or_else(|| cursor.is_from_now().then_some(now));
-        let Some(position) = position.filter(|it| it.index > 0) else { return Ok(None) };
+        let position = cursor.position(group).unwrap_or(now);
+        if position.index == 0 {
+            return Ok(None);
+        }
         let check = |responder| ForGroup::CheckRelease(position, responder);
         self.ask_group(group.number() as usize, deadline, check).await?;
         Ok(Some((shard, position)))
