@@ -1,4 +1,4 @@
-//! The rules of the protocol versions before 6.
+//! The rules of older protocol versions.
 
 use quorate_replicator::LogTime;
 use tokio::time::Instant;
@@ -20,4 +20,10 @@ pub(crate) async fn is_old_copy(link: &Link, deadline: Instant) -> bool {
     let answer = link.calls.ask(&Request::ProtocolVersions, deadline).await.ok();
     let versions = answer.and_then(|answer| decode_all::<Vec<Option<u8>>>(&answer).ok());
     matches!(versions.as_deref(), Some([Some(..6), ..]))
+}
+
+/// Returns whether groups of these protocol versions may be on a node of 0.1.5, which answers a
+/// release by closing the lane.
+pub(crate) fn may_not_know_release(versions: &[Option<u8>]) -> bool {
+    versions.iter().max() == Some(&Some(6))
 }

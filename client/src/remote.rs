@@ -727,7 +727,17 @@ impl Backend for Remote {
 #[async_trait]
 impl Admin for Remote {
     async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
-        self.administrate(Request::Release { cursor: cursor.clone() }, within).await
+        let mut call = Call::new(within);
+        // The request below reports a node that does not answer.
+        if let Ok((versions, _)) = self.ask::<Vec<_>>(&mut call, &Request::ProtocolVersions).await
+            && crate::legacy::may_not_know_release(&versions)
+        {
+            let reason = "the cluster keeps no frames to release; only `Stateless` does, from its \
+                          first write after all nodes run 0.2.0 without node.protocol_max";
+            return Err(AdminError::Refused { reason: reason.into() });
+        }
+        let left = call.deadline.saturating_duration_since(Instant::now());
+        self.administrate(Request::Release { cursor: cursor.clone() }, left).await
     }
 
     async fn change_members(

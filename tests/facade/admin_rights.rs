@@ -5,7 +5,9 @@ use std::time::Duration;
 use fastrand::Rng;
 use quorate::access::{Access, Pattern, ROOT, Right};
 use quorate::testing::Cluster;
-use quorate::{Admin, BackupRequest, Consistency, Cursor, GroupId, MemberChange, NodeId, ShardKey};
+use quorate::{
+    Admin, BackupRequest, Client, Consistency, Cursor, GroupId, MemberChange, NodeId, ShardKey,
+};
 
 use crate::cluster::runs;
 use crate::signed_access;
@@ -91,10 +93,14 @@ async fn lesser_rights_allow_no_admin_request_under_quorum() {
     }
 
     let remote = cluster.client("ann", None).await;
-    let denied = remote.release(&Cursor::beginning()).await.unwrap_err().to_string();
-    assert!(denied.contains("access denied"), "{denied}");
+    let transfer = async |client: &Client| {
+        let (replicator, node) = (client.replicator(), NodeId::new(9));
+        replicator.admin().transfer(GroupId::new(0), node, MINUTE).await.unwrap_err().to_string()
+    };
+    assert!(transfer(&remote).await.contains("access denied"));
+    assert!(!transfer(&alice).await.contains("access denied"));
     let refused = alice.release(&Cursor::beginning()).await.unwrap_err().to_string();
-    assert!(!refused.contains("access denied"), "{refused}");
+    assert!(refused.contains("only `Stateless`"), "{refused}");
     tokio::join!(remote.close(), alice.close());
     cluster.node.close().await.unwrap();
 }

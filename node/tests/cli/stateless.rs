@@ -72,8 +72,8 @@ async fn data_is_released_switched_and_restored_and_each_unreleased_cursor_stays
     assert_eq!(open(&place, "restored", "local").await.metrics().groups[0].kept_bytes, 0);
 }
 
-#[tokio::test]
-async fn data_is_recovered_and_grows_into_a_cluster_with_its_frames() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_is_recovered_grows_into_a_cluster_and_is_released_by_a_client() {
     let place = TestDir::new();
     let node = open(&place, "data", "raft").await;
     let frames = vec![append(&node).await.index, append(&node).await.index];
@@ -87,5 +87,8 @@ async fn data_is_recovered_and_grows_into_a_cluster_with_its_frames() {
     (config.log.segment_bytes, config.log.spares) = (8 << 20, 1);
     let node = Node::open_with(config, Stateless).await.unwrap();
     assert_eq!(follow(&node, Cursor::beginning()).await, Ok(frames));
+    node.serve_clients().unwrap();
+    quorate(&place, 0, "release --all --connect cluster/client/client.toml");
+    assert_eq!(node.metrics().groups[0].kept_bytes, 0);
     node.close().await.unwrap();
 }
