@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -27,25 +27,24 @@ const NAMES_MAX: usize = 100;
 pub(crate) struct Tokens(Vec<(Arc<str>, String)>);
 
 impl Tokens {
-    /// Replaces the tokens with those in the file.
+    /// Replaces the tokens with those that can be read from the file, also if it has a problem:
+    /// taking access away must not depend on a typo elsewhere, or on the umask of an editor.
     ///
-    /// A file that other users can access adds no token, but still removes those that it lacks:
-    /// taking access away must not depend on the umask of an editor.
+    /// A file that other users can access adds no token.
     pub(crate) fn reload(&mut self, path: &Path) -> Result<(), ServerError> {
         let had_tokens = !self.0.is_empty();
-        let mut problem = match read(path).map(|(text, mode)| (Self::parse(&text), mode)) {
-            Ok((Ok(tokens), None)) => {
-                *self = tokens;
-                return Ok(());
+        let (listed, problem) = match read(path) {
+            Ok((text, None)) => Self::parse(&text),
+            Ok((text, Some(mode))) => {
+                let (mut listed, _) = Self::parse(&text);
+                listed.0.retain(|token| self.0.contains(token));
+                let advice = key_file::ADVICE;
+                (listed, Some(format!("other users can access it (mode {mode:04o}); {advice}")))
             }
-            Ok((listed, Some(mode))) => {
-                if let Ok(listed) = listed {
-                    self.0.retain(|token| listed.0.contains(token));
-                }
-                format!("other users can access it (mode {mode:04o}); {}", key_file::ADVICE)
-            }
-            Ok((Err(problem), None)) | Err(problem) => problem,
+            Err(error) => (Self::default(), Some(error.to_string())),
         };
+        *self = listed;
+        let Some(mut problem) = problem else { return Ok(()) };
         if had_tokens {
             problem += &format!("; until then, {}", self.describe());
         }
@@ -62,22 +61,25 @@ impl Tokens {
         }
     }
 
-    /// Errors name only the line number, because any word of a wrong line may be a secret.
-    fn parse(text: &str) -> Result<Self, String> {
+    /// Returns the tokens of the valid lines, and the first problem. That names only the line
+    /// number, because any word of a wrong line may be a secret.
+    fn parse(mut text: &str) -> (Self, Option<String>) {
+        let (mut tokens, mut first_problem) = (Self::default(), None);
         if text.len() as u64 > FILE_BYTES_MAX {
-            return Err(format!(
+            // The last line may be cut off.
+            text = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
+            first_problem = Some(format!(
                 "the file exceeds the limit of {FILE_BYTES_MAX} bytes; delete unused tokens, or \
                  give clients certificates"
             ));
         }
-        let mut tokens = Self::default();
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim))
-        {
-            if !line.is_empty() && !line.starts_with('#') {
-                tokens.add(line).map_err(|problem| format!("line {number}: {problem}"))?;
+        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+        for (number, line) in lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#')) {
+            if let Err(problem) = tokens.add(line) {
+                first_problem.get_or_insert_with(|| format!("line {number}: {problem}"));
             }
         }
-        Ok(tokens)
+        (tokens, first_problem)
     }
 
     fn add(&mut self, line: &str) -> Result<(), String> {
@@ -125,9 +127,8 @@ impl Tokens {
 ///
 /// A server would not load it.
 pub fn check_tokens(path: &Path, text: &str) -> Result<(), ServerError> {
-    Tokens::parse(text)
-        .map(drop)
-        .map_err(|problem| ServerError::Tokens { path: path.into(), problem })
+    let (_, problem) = Tokens::parse(text);
+    problem.map_or(Ok(()), |problem| Err(ServerError::Tokens { path: path.into(), problem }))
 }
 
 impl fmt::Debug for Tokens {
@@ -137,20 +138,50 @@ impl fmt::Debug for Tokens {
 }
 
 /// Returns the text of the file, and its mode if that exposes it to other users.
-fn read(path: &Path) -> Result<(String, Option<u32>), String> {
-    let file = File::open(path).map_err(|error| error.to_string())?;
-    let metadata = file.metadata().map_err(|error| error.to_string())?;
-    let mut text = String::new();
-    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| error.to_string())?;
+fn read(path: &Path) -> io::Result<(String, Option<u32>)> {
+    let (file, mut bytes) = (File::open(path)?, Vec::new());
+    let metadata = file.metadata()?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    // Only the lines with invalid bytes are then invalid.
+    let text = String::from_utf8_lossy(&bytes).into_owned();
     Ok((text, key_file::exposed_mode(&metadata)))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+    use std::os::unix::fs::OpenOptionsExt as _;
+
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn reload_keeps_only_the_tokens_that_it_can_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, mut tokens) = (directory.path().join("tokens"), Tokens::default());
+        let (ann, bob) = ("a".repeat(32), "b".repeat(32));
+        let mut names_after = |content: Option<&[u8]>| {
+            let _ = std::fs::remove_file(&path);
+            if let Some(content) = content {
+                let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+                file.unwrap().write_all(content).unwrap();
+            }
+            let is_clean = tokens.reload(&path).is_ok();
+            (is_clean, Vec::from_iter(tokens.0.iter().map(|(name, _)| name.to_string())))
+        };
+        let (both, only_bob) = (format!("ann {ann}\nbob {bob}\n"), format!("bob {bob}\n"));
+        for rest in [&b"replacement\n"[..], b"\xff \xfe\n", &[b'#'; 70_000]] {
+            assert_eq!(
+                names_after(Some(both.as_bytes())),
+                (true, vec!["ann".into(), "bob".into()])
+            );
+            let edited = [only_bob.as_bytes(), rest].concat();
+            assert_eq!(names_after(Some(&edited)), (false, vec!["bob".into()]));
+        }
+        assert_eq!(names_after(None), (false, Vec::new()));
+    }
 
     proptest! {
         #[test]
@@ -162,14 +193,14 @@ mod tests {
             let words = |line: &String| line.split_whitespace().map(String::from).collect();
             let lines: Vec<Vec<_>> = lines.iter().map(words).collect();
             match Tokens::parse(&text) {
-                Ok(tokens) => {
+                (tokens, None) => {
                     prop_assert_eq!(tokens.name_of(&guess), None);
                     for line in lines.iter().filter(|it| it.len() == 2 && !it[0].starts_with('#')) {
                         let name = tokens.name_of(line[1].as_bytes());
                         prop_assert_eq!(name.as_deref(), Some(&*line[0]));
                     }
                 }
-                Err(problem) => {
+                (_, Some(problem)) => {
                     let mut secrets = lines.iter().flatten().filter(|word| word.len() >= 30);
                     prop_assert!(!secrets.any(|secret| problem.contains(secret)));
                 }

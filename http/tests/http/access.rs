@@ -50,7 +50,7 @@ async fn reload_revokes_a_token_on_an_open_connection() {
     connection.send(status()).await.unwrap().json();
     let file = served.dir.path().join("tokens");
 
-    write_secret(&file, "half-written");
+    write_secret(&file, &format!("tester {TOKEN}\nhalf-written"));
     served.server.reload().unwrap_err();
     connection.send(status()).await.unwrap().json();
 
@@ -72,7 +72,11 @@ async fn file_that_others_can_read_removes_tokens_and_adds_none() {
     served.server.reload().unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
     for (text, names, expected) in [
-        ("half-written".into(), "work: kept, leaked", [true, true, false]),
+        (
+            format!("kept {TOKEN}\nleaked {OTHER_TOKEN}\nbad"),
+            "work: kept, leaked",
+            [true, true, false],
+        ),
         (format!("kept {TOKEN}\nadded {added}"), "work: kept", [true, false, false]),
         (format!("renamed {TOKEN}\nleaked {OTHER_TOKEN}"), "no token works", [false; 3]),
     ] {

@@ -84,9 +84,10 @@ async fn problems_show_in_status_page_and_metrics_until_they_end() {
     let (kv, tokens) = (served.node.kv(), served.dir.path().join("tokens"));
     let intact = fs::read_to_string(&tokens).unwrap();
     let full = served.node.shards().state_bytes();
-    for (limit, file, count, state) in
-        [(full, "no-token\n", 1, "writes blocked"), (2 * full, &intact, 0, "healthy")]
-    {
+    for (limit, file, count, state) in [
+        (full, &format!("{intact}\nno-token\n"), 1, "writes blocked"),
+        (2 * full, &intact, 0, "healthy"),
+    ] {
         kv.set_state_limit(limit, Duration::from_secs(600)).await.unwrap();
         write_secret(&tokens, file);
         assert_eq!(served.server.reload().is_err(), count == 1);

@@ -178,7 +178,7 @@ async fn host_and_origin_are_checked_also_if_the_uri_names_the_host() {
 async fn reload_ends_the_stream_of_a_removed_token() {
     let app = App::start(16).await;
     let (stream, tokens) = (app.watch(&[]).await, app.dir.path().join("tokens"));
-    write_secret(&tokens, "half-written");
+    write_secret(&tokens, &format!("tester {TOKEN}\nhalf-written"));
     app.mount.reload().unwrap_err();
     let status = app.get("/db/v1/status", &[]).await.json();
     assert!(status["problems"].to_string().contains("http_reload_failed"), "{status}");
