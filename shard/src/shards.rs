@@ -24,6 +24,7 @@ use crate::extension::extensions::Extensions;
 use crate::group::occupancy::Occupancy;
 use crate::group::state_limit::StateLimit;
 use crate::group::world::{World, moving};
+use crate::kv::{kind, past};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::state::extension::TypesExtension;
 use crate::state::panics::catching;
@@ -131,6 +132,21 @@ impl Shards {
             return Ok(self.outboxes(body).map_or_else(refused, |it| envelope::encode_answer(&it)));
         }
         let world = self.world_of(shard)?;
+        match envelope::open_op(query) {
+            Ok((kind::SCAN_AT, body)) => {
+                let (scan, revision) = match envelope::decode_body(body) {
+                    Ok(request) => request,
+                    Err(refusal) => return Ok(envelope::encode_refusal(&refusal)),
+                };
+                let page = world.read_or_empty(shard, |view| past::page(view, &scan, revision))?;
+                return Ok(envelope::encode_answer(&page));
+            }
+            Ok((kind::EXTENSIONS_OF_NAMESPACE, _)) => {
+                let names = world.peek(shard, &mut 0, |view| self.extensions.with_rows(view))?;
+                return Ok(envelope::encode_answer(&names.unwrap_or_default()));
+            }
+            _ => {}
+        }
         let is_positioned = query.starts_with(&envelope::header(wire::POSITIONED));
         let position = is_positioned.then(|| world.position()).transpose()?;
         let answer = |view: ShardView<'_>| {

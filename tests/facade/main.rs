@@ -31,6 +31,7 @@ mod kept_frames;
 mod moves;
 mod open;
 #[cfg(all(feature = "raft", feature = "quic"))]
+mod past_scans;
 mod ports;
 mod problems;
 #[cfg(all(feature = "raft", feature = "quic"))]

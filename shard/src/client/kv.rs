@@ -3,6 +3,7 @@
 // Rustdoc lists the methods of these modules first, and then those of this file, which services and
 // servers need.
 pub(crate) mod error;
+pub(crate) mod in_use;
 pub(crate) mod joined;
 mod keys;
 pub(crate) mod local;

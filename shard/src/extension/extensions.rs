@@ -96,6 +96,14 @@ impl Extensions {
         tables.any(|own| own.number == table && own.is_disposable)
     }
 
+    /// Returns the names of the extensions that have more than bookkeeping in a namespace.
+    pub(crate) fn with_rows(&self, view: crate::ShardView<'_>) -> Vec<&'static str> {
+        let has_rows = |it: &&dyn Extension| {
+            it.tables().iter().any(|table| !table.is_disposable && !view.is_empty(table.number))
+        };
+        self.all().filter(has_rows).map(Extension::name).collect()
+    }
+
     pub(crate) fn of_table(&self, table: u8) -> Option<&dyn Extension> {
         let mut list = self.all().chain([&Replies as &dyn Extension]);
         list.find(|own| own.tables().iter().any(|own| own.number == table))

@@ -23,15 +23,18 @@
 //!    value may be empty, and must fit in a frame.
 
 mod apply;
+pub(crate) mod budget;
 mod long_poll;
 mod op;
 pub(crate) mod page;
+pub(crate) mod past;
 pub(crate) mod plain_put;
 pub(crate) mod reply;
 pub(crate) mod row;
 
 pub use crate::client::kv::Kv;
 pub use crate::client::kv::error::KvError;
+pub use crate::client::kv::in_use::ExtensionUse;
 pub use crate::client::kv::local::Local;
 pub use crate::client::kv::org_batch::answer_query;
 pub use crate::client::kv::pinned::PinnedKv;
@@ -59,6 +62,9 @@ pub(crate) mod kind {
     pub(crate) const DELETE_PREFIX: u16 = 4;
     pub(crate) const SCAN_ORGS: u16 = 90;
     pub(crate) const NAMESPACES_OF_ORGS: u16 = 91;
+    pub(crate) const SCAN_AT: u16 = 92;
+    pub(crate) const EXTENSIONS_OF_NAMESPACE: u16 = 93;
+    pub(crate) const EXTENSIONS_IN_USE: u16 = 94;
 }
 
 /// The table that stores the KV's keys.

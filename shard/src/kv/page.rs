@@ -7,7 +7,7 @@ use quorate_replicator::{LogTime, ShardKey};
 use serde::{Deserialize, Serialize};
 
 use crate::kv::row::KvRow;
-use crate::limits::PAGE_KEYS_MAX;
+use crate::limits::{KEY_BYTES_MAX, PAGE_KEYS_MAX};
 use crate::rows::key::prefix_end;
 use crate::rows::row::RowView;
 
@@ -163,6 +163,11 @@ impl PageToken {
     /// Returns the token's bytes, for passing to a client.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
+    }
+
+    /// Creates a token that resumes an organisation scan after all keys of `shard`.
+    pub fn after_namespace(shard: &ShardKey) -> Self {
+        Self::in_org(shard, &[u8::MAX; KEY_BYTES_MAX])
     }
 
     /// Creates a token that resumes an organisation scan after `key` in `shard`.

@@ -282,6 +282,38 @@ impl Kv {
         self.reads.scan(shard, scan, options).await
     }
 
+    /// Like [`scan`](Self::scan), but returns the page as it was at `revision`. With the revision
+    /// of the first page, all pages of a scan show one moment.
+    ///
+    /// Returns `None` if the node no longer [retains](crate::ShardsBuilder::history_bytes) the
+    /// changes since, or runs 0.1.5 and the namespace has changed.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn scan_at(
+        &self,
+        shard: &ShardKey,
+        scan: &Scan,
+        revision: u64,
+        options: ReadOptions,
+    ) -> Result<Option<Page>, KvReadError> {
+        let page = self.scan(shard, scan, options).await?;
+        if page.revision == revision {
+            return Ok(Some(page));
+        }
+        let query = crate::envelope::encode_op(crate::kv::kind::SCAN_AT, &(scan, revision));
+        let answer = self.reads.query(shard, query, options).await;
+        match answer.and_then(|answer| super::read_query_answer(&answer)) {
+            Err(KvReadError::Refused(_)) => Ok(None),
+            page => page,
+        }
+    }
+
     /// Returns a namespace's changes from revision `from` on; see
     /// [`Local::changes`](crate::kv::Local::changes).
     ///

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_replicator::{ReadError, ShardKey};
 
-use crate::kv::TABLE;
+use crate::kv::budget::Budget;
 use crate::kv::page::{
     Change, Changes, Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, OrgStart, Page,
     PageToken, Scan,
 };
+use crate::kv::{TABLE, past};
 use crate::limits::{
     PAGE_BYTES_MAX, PAGE_CHANGES_EXAMINED_MAX, PAGE_KEYS_MAX, PAGE_LOADED_BYTES_MAX,
     PAGE_NAMESPACES_MAX,
 };
-use crate::rows::row::Row;
 use crate::{ShardView, Shards};
 
 /// Reads this node's applied state, which may be stale, without waiting for other nodes.
@@ -285,16 +285,8 @@ impl Local {
         revision: u64,
     ) -> Result<Option<Got>, ReadError> {
         let read = self.shards.read(shard, |view| {
-            let mut row = view.get(TABLE, key);
-            if revision > view.revision() {
-                return None;
-            } else if revision < view.revision() {
-                let from = view.state.jumps.start(revision + 1)?;
-                let mut later = view.state.retained.after(from - 1)?;
-                if let Some(first) = later.find(|it| it.table == TABLE && it.after.key() == key) {
-                    row = first.before.as_ref().map(Row::view);
-                }
-            }
+            let earlier = past::undone(view, revision, |it| it == key)?.remove(key);
+            let row = earlier.unwrap_or_else(|| view.get(TABLE, key));
             let entry = row.map(|row| Entry::of(Bytes::copy_from_slice(key), row));
             Some(Got { revision, entry })
         })?;
@@ -348,40 +340,4 @@ fn entries(
         entries.push(entry);
     }
     entries
-}
-
-/// The remaining capacity of a page.
-#[derive(Debug)]
-pub(crate) struct Budget {
-    keys: usize,
-    bytes: usize,
-}
-
-impl Budget {
-    pub(crate) fn new(keys: usize) -> Self {
-        Self { keys, bytes: PAGE_BYTES_MAX }
-    }
-
-    pub(crate) fn keys(&self) -> usize {
-        self.keys
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    pub(crate) fn is_spent(&self) -> bool {
-        self.keys == 0 || self.bytes == 0
-    }
-
-    pub(crate) fn take(&mut self, entry: &Entry) {
-        self.keys -= 1;
-        self.bytes = self.bytes.saturating_sub(entry.key.len() + entry.value.len());
-    }
-
-    /// Returns the token for the next page, or `None` if this page is not full.
-    pub(crate) fn token(&self, entries: &[Entry]) -> Option<PageToken> {
-        let last = entries.last().filter(|_| self.is_spent())?;
-        Some(PageToken::new(last.key.clone()))
-    }
 }

@@ -12,9 +12,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::reads::{KvReadError, OrgReadOptions, ReadOptions, Reads};
-use super::{Kv, read_query_answer};
+use super::{Kv, in_use, read_query_answer};
 use crate::envelope;
-use crate::kv::kind::{NAMESPACES_OF_ORGS, SCAN_ORGS};
+use crate::kv::kind::{EXTENSIONS_IN_USE, NAMESPACES_OF_ORGS, SCAN_ORGS};
 use crate::kv::page::{NamespacePage, OrgPage, Scan};
 use crate::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 
@@ -39,8 +39,8 @@ impl Kv {
     }
 }
 
-/// For servers: answers a query of [`Kv::scan_orgs`] from `reads`, which checks the rights for each
-/// organisation. Passes any other query on to `reads`.
+/// For servers: answers a query across organisations from `reads`, which checks the rights for
+/// each of them. Passes any other query on to `reads`.
 ///
 /// # Errors
 ///
@@ -56,6 +56,10 @@ pub async fn answer_query(
         Ok((SCAN_ORGS, body)) => answer::<OrgPage>(reads, body, options.within).await,
         Ok((NAMESPACES_OF_ORGS, body)) => {
             answer::<NamespacePage>(reads, body, options.within).await
+        }
+        Ok((EXTENSIONS_IN_USE, body)) => {
+            let request = envelope::decode_body(body).map_err(KvReadError::Refused)?;
+            Ok(envelope::encode_answer(&in_use::collect(reads, &request, options.within).await?))
         }
         _ => reads.query(shard, query, options).await,
     }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_replicator::{GroupId, Pinned, Position, ReadError, ShardKey};
 
-use crate::client::kv::local::Budget;
 use crate::kv::TABLE;
+use crate::kv::budget::Budget;
 use crate::kv::page::{
     Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, OrgStart, Page, PageToken, Scan,
 };

@@ -1,0 +1,148 @@
+//! Finds out which extensions have data, such as events or etcd keys, which no scan shows.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_replicator::limits::SYSTEM_ORG;
+use quorate_replicator::{Consistency, ShardKey};
+use serde::{Deserialize, Serialize};
+
+use super::reads::{KvReadError, OrgReadOptions, ReadOptions, Reads};
+use super::{Kv, read_query_answer};
+use crate::envelope;
+use crate::kv::kind::{EXTENSIONS_IN_USE, EXTENSIONS_OF_NAMESPACE};
+use crate::limits::PAGE_KEYS_MAX;
+
+/// Where an extension has data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtensionUse {
+    /// The number of namespaces.
+    pub namespaces: u64,
+    /// The first of them.
+    pub first: ShardKey,
+}
+
+/// The uses by the name of their extension.
+type Uses = BTreeMap<String, ExtensionUse>;
+
+/// The namespaces that one call examines.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    only_org: Option<String>,
+    after: Option<ShardKey>,
+}
+
+/// The uses, and the last examined namespace if more may follow.
+type Answer = (Uses, Option<ShardKey>);
+
+impl Kv {
+    /// Returns the extensions that have data in `shard`, by name.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get). A node of 0.1.5 [refuses](KvReadError::Refused) the query.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn extensions_of(
+        &self,
+        shard: &ShardKey,
+        within: Duration,
+    ) -> Result<BTreeMap<String, ExtensionUse>, KvReadError> {
+        let (options, mut uses) = (ReadOptions::default().within(within), Uses::new());
+        examine(&**self.reads(), shard, options, &mut uses).await.map(|()| uses)
+    }
+
+    /// Like [`extensions_of`](Self::extensions_of), for the readable namespaces of `org`, or of
+    /// all organisations. Each call to a node may take `within`.
+    ///
+    /// # Errors
+    ///
+    /// As [`extensions_of`](Self::extensions_of).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn extensions_in_use(
+        &self,
+        org: Option<&str>,
+        within: Duration,
+    ) -> Result<BTreeMap<String, ExtensionUse>, KvReadError> {
+        let any = ShardKey::new(SYSTEM_ORG, "orgs").expect("both names are valid");
+        let (reads, options) = (&**self.reads(), ReadOptions::default().within(within));
+        let mut request = Request { only_org: org.map(String::from), after: None };
+        let mut total = Uses::new();
+        loop {
+            let query = envelope::encode_op(EXTENSIONS_IN_USE, &request);
+            let answer = reads.query(&any, query, options).await;
+            let (uses, next) = match answer.and_then(|answer| read_query_answer(&answer)) {
+                // Only a server knows the query.
+                Err(KvReadError::Refused(_)) => collect(reads, &request, within).await?,
+                answer => answer?,
+            };
+            uses.into_iter().for_each(|(name, found)| add(&mut total, name, found));
+            request.after = next;
+            if request.after.is_none() {
+                return Ok(total);
+            }
+        }
+    }
+}
+
+fn add(uses: &mut Uses, name: String, found: ExtensionUse) {
+    let namespaces = found.namespaces;
+    uses.entry(name).and_modify(|it| it.namespaces += namespaces).or_insert(found);
+}
+
+async fn examine(
+    reads: &dyn Reads,
+    shard: &ShardKey,
+    options: ReadOptions,
+    uses: &mut Uses,
+) -> Result<(), KvReadError> {
+    let query = envelope::encode_op(EXTENSIONS_OF_NAMESPACE, &());
+    for name in read_query_answer::<Vec<String>>(&reads.query(shard, query, options).await?)? {
+        add(uses, name, ExtensionUse { namespaces: 1, first: shard.clone() });
+    }
+    Ok(())
+}
+
+/// Examines about a page of namespaces. The barrier for the first names covers all later reads.
+pub(super) async fn collect(
+    reads: &dyn Reads,
+    Request { only_org, after }: &Request,
+    within: Duration,
+) -> Result<Answer, KvReadError> {
+    let mut options = OrgReadOptions::default().within(within);
+    let local = ReadOptions::default().within(within).consistency(Consistency::Local);
+    let mut orgs = Vec::from_iter(only_org.clone().or_else(|| Some(after.as_ref()?.org().into())));
+    let (mut uses, mut examined, mut last_org) = (Uses::new(), 0, None);
+    let mut after = after.as_ref().map(|shard| shard.namespace().to_owned());
+    loop {
+        for org in orgs {
+            let page = reads
+                .namespaces(&org, after.take().as_deref(), PAGE_KEYS_MAX, options.clone())
+                .await?;
+            options = options.consistency(Consistency::Local);
+            for namespace in &page.namespaces {
+                examine(reads, &namespace.shard, local, &mut uses).await?;
+            }
+            examined += page.namespaces.len();
+            if let Some(last) = page.namespaces.last()
+                && (page.next.is_some() || examined >= PAGE_KEYS_MAX)
+            {
+                return Ok((uses, Some(last.shard.clone())));
+            }
+            last_org = Some(org);
+        }
+        orgs = match only_org {
+            Some(_) => Vec::new(),
+            None => reads.orgs(last_org.as_deref(), PAGE_KEYS_MAX, options.clone()).await?,
+        };
+        if orgs.is_empty() {
+            return Ok((uses, None));
+        }
+    }
+}

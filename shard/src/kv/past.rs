@@ -1,0 +1,50 @@
+//! Reads a page of keys as it was at an earlier revision, by undoing the retained changes.
+
+use std::collections::BTreeMap;
+use std::ops::RangeBounds;
+
+use bytes::Bytes;
+
+use super::TABLE;
+use super::budget::Budget;
+use super::page::{Entry, Page, Scan};
+use crate::ShardView;
+use crate::rows::row::{Row, RowView};
+
+/// Returns, for each key that has changed since `revision` and is `wanted`, its row at that time.
+/// Returns `None` if the namespace has not reached the revision, or the changes are gone.
+pub(crate) fn undone<'a>(
+    view: ShardView<'a>,
+    revision: u64,
+    wanted: impl Fn(&[u8]) -> bool,
+) -> Option<BTreeMap<&'a [u8], Option<RowView<'a>>>> {
+    let mut rows = BTreeMap::new();
+    if revision < view.revision() {
+        let from = view.state.jumps.start(revision + 1)?;
+        let later = view.state.retained.after(from - 1)?;
+        for change in later.filter(|it| it.table == TABLE && wanted(it.after.key())) {
+            rows.entry(change.after.key()).or_insert_with(|| change.before.as_ref().map(Row::view));
+        }
+    }
+    (revision <= view.revision()).then_some(rows)
+}
+
+/// Returns the page of `scan` at `revision`, or `None` as [`undone`] does.
+pub(crate) fn page(view: ShardView<'_>, scan: &Scan, revision: u64) -> Option<Page> {
+    let bounds @ (from, to) = scan.bounds(scan.token().map(|token| &token.as_bytes()[..]));
+    let undone = undone(view, revision, |key| RangeBounds::<[u8]>::contains(&bounds, key))?;
+    let unchanged = view.range(TABLE, from, to).filter(|(key, _)| !undone.contains_key(key));
+    let earlier = undone.iter().filter_map(|(key, row)| Some((*key, (*row)?)));
+    let (mut unchanged, mut earlier) = (unchanged.peekable(), earlier.peekable());
+    let (mut entries, mut budget) = (Vec::new(), Budget::new(scan.keys_max()));
+    while !budget.is_spent() {
+        let is_first = |(key, _): &(&[u8], _)| unchanged.peek().is_none_or(|(next, _)| key < next);
+        let Some((key, row)) = earlier.next_if(is_first).or_else(|| unchanged.next()) else {
+            break;
+        };
+        let entry = Entry::of(Bytes::copy_from_slice(key), row);
+        budget.take(&entry);
+        entries.push(entry);
+    }
+    Some(Page { revision, next: budget.token(&entries), entries })
+}
