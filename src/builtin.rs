@@ -1,7 +1,6 @@
 //! The drivers and transports of this build, and tools for configurations and data directories.
 
-#[cfg(feature = "quorum")]
-pub use quorate_driver_quorum::permit_founding;
+pub use quorate_driver_api::permit_founding;
 #[cfg(feature = "hosted")]
 #[doc(hidden)]
 pub use quorate_engine::{Obstacle, Skip};

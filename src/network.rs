@@ -73,6 +73,19 @@ pub(crate) fn settings(config: &Config) -> Result<NetworkConfig, ConfigError> {
     table(config, if config.transport_table() == "tcp" { "tcp" } else { "quic" })
 }
 
+/// Returns the keeper of the permit that a Raft node needs to found its cluster. A secret has its
+/// own deadline, and a validator has the permit beside its signing key.
+#[cfg(feature = "hosted")]
+pub(crate) fn founder(config: &Config) -> Option<quorate_driver_api::Founder> {
+    let needs_permit = config.driver.kind == "raft"
+        && matches!(&*config.transport.kind, "quic" | "tcp")
+        && config.node.durability == crate::Durability::Disk
+        && !config.cluster.has_secret();
+    // The transport reports an invalid table.
+    let settings = needs_permit.then(|| settings(config).ok())??;
+    Some(quorate_driver_api::Founder::beside(settings.key_file))
+}
+
 /// Returns the TLS files from which the configured transport loads its identity.
 pub(crate) fn renewals(config: &Config) -> Result<Renewals, ConfigError> {
     if !matches!(&*config.transport.kind, "quic" | "tcp") {

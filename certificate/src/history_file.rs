@@ -162,7 +162,7 @@ pub enum HistoryFileError {
 
 /// Verifies a history written by [`HistoryWriter`], reading one record at a time.
 ///
-/// `genesis` should come from a trusted source; if it is `None`, the genesis in the file is used.
+/// `genesis` must come from a trusted source, because anybody can make a history of their own keys.
 /// `tip` is a height and header id that the history must contain.
 ///
 /// # Errors
@@ -170,7 +170,7 @@ pub enum HistoryFileError {
 /// Returns the first check that fails.
 pub fn audit_history(
     from: impl Read,
-    genesis: Option<&Genesis>,
+    genesis: &Genesis,
     tip: Option<(u64, ValueId)>,
 ) -> Result<AuditReport, HistoryFileError> {
     let mut records = Records { from, at: 0, buffer: Vec::new() };
@@ -179,9 +179,7 @@ pub fn audit_history(
         (START, at, record) => start(record).map_err(|error| malformed(at, error))?,
         (kind, at, _) => return Err(malformed(at, unexpected(kind))),
     };
-    if let Some(genesis) = genesis
-        && genesis.hash() != found.hash()
-    {
+    if genesis.hash() != found.hash() {
         let (found, wanted) = (found.hash(), genesis.hash());
         return Err(HistoryFileError::Genesis { found, wanted });
     }

@@ -25,7 +25,7 @@
 //! let chain = genesis.chain(0);
 //! let file = HistoryWriter::new(Vec::new(), &genesis, 0)?.end(0, 0, chain.as_bytes())?;
 //!
-//! let audited = audit_history(&file[..], Some(&genesis), None)?;
+//! let audited = audit_history(&file[..], &genesis, None)?;
 //! assert_eq!((audited.height, audited.id), (0, *chain.as_bytes()));
 //! # Ok(())
 //! # }

@@ -118,16 +118,14 @@ impl DecidedFrame {
 
     /// Verifies the proof.
     ///
-    /// `genesis` should come from a trusted source; if it is `None`, the proof's genesis is used.
+    /// `genesis` must come from a trusted source, because anybody can sign with other keys.
     ///
     /// # Errors
     ///
     /// Returns the first check that fails.
-    pub fn verify(&self, genesis: Option<&Genesis>) -> Result<VerifiedProof, ProofError> {
+    pub fn verify(&self, genesis: &Genesis) -> Result<VerifiedProof, ProofError> {
         let found = self.genesis.hash();
-        if let Some(genesis) = genesis
-            && genesis.hash() != found
-        {
+        if genesis.hash() != found {
             return Err(ProofError::Genesis { found, wanted: genesis.hash() });
         }
         let mut validators = ValidatorHistory::new(&self.genesis, self.group);

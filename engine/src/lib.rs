@@ -12,8 +12,8 @@
 pub mod engine {
     pub use quorate_driver_api::{
         Admin, Checkpointed, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus,
-        Founding, Inherited, Input, Inspector, LogWrite, Message, Now, Opening, Outgoing, Output,
-        Placed, ReadAnswer, ReadId, RetainedLog, StateHash, TimerId, Verdict,
+        Founder, Founding, Inherited, Input, Inspector, LogWrite, Message, Now, Opening, Outgoing,
+        Output, Placed, ReadAnswer, ReadId, RetainedLog, StateHash, TimerId, Verdict,
     };
 }
 

@@ -33,14 +33,14 @@ pub(crate) fn check(bytes: &[u8]) {
         }),
         7 => is_canonical(input.0, |bytes| {
             let proof = DecidedFrame::decode(&Bytes::copy_from_slice(bytes)).ok()?;
-            let _ = proof.verify(None);
+            let _ = proof.verify(&GENESIS);
             Some(proof.encode().into())
         }),
         10 => {
             is_canonical(input.0, |bytes| Some(ChangeProposal::decode(bytes).ok()?.encode().into()))
         }
         8 => {
-            let _ = audit_history(input.0, None, None);
+            let _ = audit_history(input.0, &GENESIS, None);
         }
         _ => {
             let body = Bytes::copy_from_slice(input.0);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_engine::engine::Founder;
 use quorate_engine::{CheckpointPolicy, CoreConfig, ProtocolVersion, Retain};
 use quorate_replicator::{ClusterId, GroupId, NodeId};
 use quorate_storage::{Disk, LogConfig};
@@ -72,6 +73,8 @@ pub struct HostConfig {
     /// The size of the checkpoint page cache in bytes. A larger cache speeds up checkpoints of
     /// scattered changes.
     pub checkpoint_cache_bytes: usize,
+    /// Decides whether a group without stored data may found a cluster. With `None`, it may.
+    pub founder: Option<Founder>,
     /// Overrides the disk of a durable node, for example to inject faults or count writes. With
     /// `None`, the files are in the node's data directory.
     pub disk: Option<Arc<dyn Disk>>,
@@ -109,6 +112,7 @@ impl Default for HostConfig {
             log: LogConfig::default(),
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             checkpoint_cache_bytes: 8 << 20,
+            founder: None,
             disk: None,
             is_disk_simulated: false,
         }

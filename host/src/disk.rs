@@ -5,6 +5,7 @@ pub(crate) mod damage;
 pub(crate) mod databases;
 pub(crate) mod edits;
 pub(crate) mod files;
+pub(crate) mod founding;
 pub(crate) mod generated_key;
 pub(crate) mod notes;
 pub(crate) mod room;

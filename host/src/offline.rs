@@ -9,11 +9,12 @@ pub(crate) mod siblings;
 pub(crate) mod switch;
 pub(crate) mod verify;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::{Effects, GroupStores, HostCore, RecoveredCheckpoint, Start, Stores};
 use quorate_replicator::{Env, GroupId, NodeId, OpenError, StateMachine};
-use quorate_storage::{DataDir, DataMode};
+use quorate_storage::{DataDir, DataMode, Scrubber};
 
 use crate::HostConfig;
 use crate::disk::databases::{MakeMachine, open_copy, open_stopped};
@@ -43,6 +44,20 @@ impl Offline<'_> {
             self.machine,
             Purpose::Offline(mode),
         )
+    }
+
+    /// Gives new data its inventory, so that `verify` can vouch for it and for its copies. After a
+    /// failure, the first start does that.
+    pub(crate) fn record_inventory(&self) {
+        let recorded = self.open(DataMode::Existing).and_then(|stores| {
+            let Stores { directory, mut log, groups } = stores;
+            log.close().map_err(corrupt)?;
+            let checkpoints = groups.into_iter().map(|it| Arc::new(it.checkpoints)).collect();
+            Scrubber::new(&directory, log.reader(), checkpoints).record().map_err(corrupt)
+        });
+        if let Err(error) = recorded {
+            tracing::warn!("the new data has no inventory until the node starts: {error}");
+        }
     }
 
     /// Returns an empty machine for each group. If they `must_see_moves`, they are siblings, at the

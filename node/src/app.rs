@@ -18,6 +18,7 @@ use crate::invocation::Invocation;
 use crate::keys::kv::close_session;
 use crate::machine::Machine;
 use crate::nodes::open::Opened;
+use crate::nodes::selection::{Takes, select};
 use crate::nodes::target::{Target, TargetSpec};
 use crate::nodes::within::Within;
 use crate::plug_ins::PlugIns;
@@ -266,14 +267,20 @@ impl<S: 'static> App<S> {
                 }
             });
         let command = matches.subcommand_name().expect("clap requires a command");
-        if let Some(handler) = handlers.into_iter().find(|it| (it.has_command)(command)) {
-            let global = Global { machine, ..parse(&matches) };
-            return dispatch::in_process(&global, None, || (handler.run)(&global, &matches));
-        }
-        let Cli { global, command } = parse(&matches);
-        let global = Global { machine, ..global };
-        let run = || dispatch::run(&global, &command, definition, tasks);
-        dispatch::in_process(&global, Some(&command), run)
+        let select = |global, takes| select(Global { machine, ..global }, &matches, takes);
+        let exit = match handlers.into_iter().find(|it| (it.has_command)(command)) {
+            Some(handler) => select(parse(&matches), Takes::Either).map(|global| {
+                dispatch::in_process(&global, None, || (handler.run)(&global, &matches))
+            }),
+            None => {
+                let Cli { global, command } = parse(&matches);
+                select(global, Takes::of(&command)).map(|global| {
+                    let run = || dispatch::run(&global, &command, definition, tasks);
+                    dispatch::in_process(&global, Some(&command), run)
+                })
+            }
+        };
+        exit.unwrap_or_else(|failure| dispatch::report(&failure))
     }
 }
 

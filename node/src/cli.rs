@@ -10,7 +10,7 @@ use quorate::watch::{WatchCursor, WatchOptions};
 use quorate::{Config, ConfigError, NodeId, Origin, ShardKey};
 
 use crate::events::arguments::EventsCommand;
-use crate::exit::{EXIT_HELP, Failure};
+use crate::exit::EXIT_HELP;
 use crate::locks::lock_args::{
     ELECT_HELP, ElectArgs, LEASE_HELP, LOCK_HELP, LeaseCommand, LockCommand,
 };
@@ -28,6 +28,7 @@ use crate::setup::arguments::{
 use crate::stored_data::backup::arguments::{
     BACKUP_HELP, BackupArgs, RECOVER_HELP, RESTORE_HELP, RecoverArgs, RestoreArgs,
 };
+use crate::stored_data::new_directory;
 
 /// Replicated key-value store, locks and events with pluggable consensus
 #[derive(Debug, Parser)]
@@ -82,26 +83,6 @@ pub(crate) struct Global {
 }
 
 impl Global {
-    /// Like [`config`](Self::config), for a command that always works on a local node.
-    pub(crate) fn local_config(&self) -> Result<Config, Failure> {
-        self.refuse_connect()?;
-        self.config().map_err(Failure::usage)
-    }
-
-    /// Refuses the `--connect` flag, but ignores `QUORATE_CONNECT`.
-    pub(crate) fn refuse_connect(&self) -> Result<(), Failure> {
-        let is_flag = self.connect.as_ref().is_some_and(|file| {
-            std::env::var_os("QUORATE_CONNECT").is_none_or(|variable| variable != *file)
-        });
-        if is_flag {
-            return Err(Failure::usage(
-                "this command works only on a node on this machine; omit --connect, and select \
-                 the node with --config or --data-dir",
-            ));
-        }
-        Ok(())
-    }
-
     /// Merges the configuration file, the environment and the flags.
     pub(crate) fn config(&self) -> Result<Config, ConfigError> {
         self.config_with(Vec::new())
@@ -433,8 +414,7 @@ pub(crate) struct AuditArgs {
     /// data directory]
     #[arg(value_name = "DIR|FILE")]
     pub(crate) path: Option<PathBuf>,
-    /// The cluster's genesis, from a trusted source [default: the configured genesis, or the one in
-    /// the audited file]
+    /// The cluster's genesis, from a trusted source [default: that of the configured node]
     #[arg(long, value_name = "FILE")]
     pub(crate) genesis: Option<PathBuf>,
     /// Require that the history reaches this height, and has this hash there
@@ -716,6 +696,10 @@ pub(crate) struct ExportArgs {
     /// Write to this file instead of standard output; the file appears once it is complete
     #[arg(long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
+    /// Accept that the export lacks events, etcd keys, typed values and times to live; otherwise
+    /// they cause exit code 1
+    #[arg(long)]
+    pub(crate) keys_only: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -884,7 +868,7 @@ pub(crate) struct SwitchArgs {
     pub(crate) from_this_replica: bool,
     /// New or empty directory for the backup [default: the data directory's path with
     /// .before-switch-1 appended]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = new_directory::parser())]
     pub(crate) backup: Option<PathBuf>,
 }
 

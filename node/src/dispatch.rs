@@ -64,12 +64,16 @@ pub(crate) fn in_process(
     let _ = subscriber.try_init();
     match signals::survive_file_size_limit().map_err(Failure::service).and_then(|()| run()) {
         Ok(exit) => exit.into(),
-        Err(failure) if failure.exit == Exit::Done => Exit::Done.into(),
-        Err(failure) => {
-            stderr::eprint_line(&format!("{}: {}\n", program::name(), failure.message));
-            failure.exit.into()
-        }
+        Err(failure) => report(&failure),
     }
+}
+
+/// Prints the message of a failure, and returns its exit code.
+pub(crate) fn report(failure: &Failure) -> ExitCode {
+    if failure.exit != Exit::Done {
+        stderr::eprint_line(&format!("{}: {}\n", program::name(), failure.message));
+    }
+    failure.exit.into()
 }
 
 /// Shows the progress of a command that can take long.
@@ -104,7 +108,7 @@ pub(crate) fn run(
     tasks: Vec<Task>,
 ) -> Result<Exit, Failure> {
     let (output, machine) = (global.output, &global.machine);
-    let config = || global.local_config();
+    let config = || global.config().map_err(Failure::usage);
     let within = Within::new(global.within);
     let spec = || TargetSpec::of(global).map(|spec| within.apply_to(spec));
     let _progress = show_progress(command);
@@ -121,10 +125,7 @@ pub(crate) fn run(
         Command::Repair(arguments) => repair::run(&config()?, &global.machine, arguments, output),
         Command::Release(arguments) => in_runtime(release::run(spec()?, arguments, within, output)),
         Command::Compare => in_runtime(compare::run(spec()?, within, output)),
-        Command::Audit(arguments) => {
-            global.refuse_connect()?;
-            audit::run(config, arguments, output)
-        }
+        Command::Audit(arguments) => audit::run(config, arguments, output),
         Command::Driver(command) => driver_command::run(&config()?, machine, command, output),
         Command::Import(arguments) => in_runtime(import::run(spec()?, arguments, within, output)),
         Command::Export(arguments) => in_runtime(export::run(spec()?, arguments, within)),
@@ -153,7 +154,6 @@ pub(crate) fn run(
         Command::Type(command) => in_runtime(types::run(spec()?, command, within, output)),
         Command::Bench(arguments) => in_runtime(bench::run(spec()?, arguments, within, output)),
         Command::Serve(arguments) => {
-            global.refuse_connect()?;
             let config = global.config_with(arguments.settings()).map_err(Failure::usage)?;
             in_node_runtime(arguments.threads, serve::run(config, machine, tasks, arguments))
         }

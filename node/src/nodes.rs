@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod cluster_status;
 pub(crate) mod open;
+pub(crate) mod selection;
 pub(crate) mod stored;
 pub(crate) mod target;
 pub(crate) mod within;

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod driver_command;
 pub(crate) mod jump;
+pub(crate) mod new_directory;
 pub(crate) mod recover;
 pub(crate) mod rehearse;
 pub(crate) mod restore;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use percent_encoding::percent_decode_str;
+use quorate_replicator::new_path;
 
 const FORMS: &str = "use a path, file:///PATH or s3://BUCKET/PREFIX";
 
@@ -19,12 +20,9 @@ impl<'a> Location<'a> {
     /// Errors name only the scheme, because the rest of a URL may contain a password.
     pub(crate) fn parse(text: &'a str) -> Result<Self, String> {
         match text.split_once("://") {
-            None => match mistyped_scheme(text) {
-                Some(scheme) => Err(format!(
-                    "the location looks like a URL, but `{scheme}` is not followed by `://`; \
-                     {FORMS}, and file:// for a directory of that name"
-                )),
-                None => Self::directory(text),
+            None => match new_path::check(text.as_ref()) {
+                Ok(()) => Self::directory(text),
+                Err(unusual) => Err(format!("the location {unusual}; {FORMS}")),
             },
             Some(("file", rest)) => {
                 let path = rest.strip_prefix("localhost").unwrap_or(rest);
@@ -44,20 +42,6 @@ impl<'a> Location<'a> {
             .map(Self::Directory)
             .map_err(|error| format!("invalid directory {path:?}: {error}"))
     }
-}
-
-/// Finds the scheme in `s3:/bucket`, `s3:bucket` or `s3//bucket`. As a path, such a location would
-/// silently keep the data on this machine.
-fn mistyped_scheme(path: &str) -> Option<&str> {
-    let is_known = |word: &str| ["s3", "file"].iter().any(|it| word.eq_ignore_ascii_case(it));
-    let without_colon = path.split_once("//").map(|(word, _)| word).filter(|word| is_known(word));
-    // A configuration puts its own directory in front of a relative path.
-    let mut colons = path.split('/').filter_map(|segment| segment.split_once(':'));
-    let with_colon = colons.find(|(word, rest)| {
-        let is_word = word.len() > 1 && word.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        is_known(word) || (is_word && rest.is_empty())
-    });
-    without_colon.or_else(|| with_colon.map(|(word, _)| word))
 }
 
 #[cfg(test)]

@@ -42,6 +42,8 @@ pub mod key_file;
 pub mod limits;
 #[doc(hidden)]
 pub mod msgpack;
+#[cfg_attr(not(public_api), doc(hidden))]
+pub mod new_path;
 #[doc(hidden)]
 pub mod own_disk;
 

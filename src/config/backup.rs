@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_replicator::new_path::{self, UnusualPath};
 use serde::{Deserialize, Serialize};
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -39,9 +40,19 @@ impl Default for BackupConfig {
 impl BackupConfig {
     /// Resolves a relative path against the directory of the configuration file.
     pub(super) fn resolve(&mut self, directory: &Path) {
-        if !self.url.is_empty() && !self.url.contains("://") {
-            self.url = directory.join(&self.url).display().to_string();
+        // The directory would hide an unusual path from the schedule, which refuses it.
+        if self.url.is_empty() || self.url.contains("://") || self.unusual_path().is_some() {
+            return;
         }
+        self.url = directory.join(&self.url).display().to_string();
+        if self.unusual_path().is_some() {
+            self.url = Path::new(".").join(&self.url).display().to_string();
+        }
+    }
+
+    /// Returns why `url` is refused, if it is neither a URL nor a plain path.
+    pub fn unusual_path(&self) -> Option<UnusualPath> {
+        new_path::check(self.url.as_ref()).err().filter(|_| !self.url.contains("://"))
     }
 
     /// Returns whether `url` may contain a password or a token, and so must not be shown.

@@ -167,11 +167,14 @@ fn read(source: Source) -> Result<Config, ConfigError> {
     }
     let mut config = Config::deserialize(toml::de::Deserializer::from(root))
         .map_err(|error| source.problem(error.span().unwrap_or(0..0), error.message().into()))?;
-    if let Some(directory) = &source.directory
-            && origins.contains_key("node.data_dir")
+    let directory = source.directory.clone();
+    (config.origins, config.source) = (origins, Some(source));
+    if let Some(directory) = &directory
+            && config.origins.contains_key("node.data_dir")
             // Joining would hide an empty path from `check`, which rejects it.
             && !config.node.data_dir.as_os_str().is_empty()
     {
+        config.check_data_dir(directory)?;
         config.node.data_dir = directory.join(&config.node.data_dir);
         if config.node.data_dir.to_str().is_none() {
             return Err(ConfigError::File {
@@ -180,7 +183,7 @@ fn read(source: Source) -> Result<Config, ConfigError> {
             });
         }
     }
-    if let Some(directory) = &source.directory {
+    if let Some(directory) = &directory {
         config.http.resolve(directory);
         config.etcd.resolve(directory);
         config.backup.resolve(directory);
@@ -188,8 +191,6 @@ fn read(source: Source) -> Result<Config, ConfigError> {
             config.cluster.secret_file = directory.join(&config.cluster.secret_file);
         }
     }
-    config.origins = origins;
-    config.source = Some(source);
     Ok(config)
 }
 

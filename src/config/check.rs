@@ -1,7 +1,10 @@
 //! The valid ranges of the settings.
 
+use std::path::Path;
+
 use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::limits::{FRAME_BYTES_MAX, GROUPS_MAX};
+use quorate_replicator::new_path::{self, UnusualPath};
 
 use super::{Config, ConfigError};
 
@@ -35,6 +38,7 @@ impl Config {
         if self.node.data_dir.as_os_str().is_empty() {
             return Err(self.problem_with("node.data_dir", "must name a directory"));
         }
+        self.check_data_dir(Path::new(""))?;
         let (oldest, newest) = (ProtocolVersion::OLDEST_PROPOSED, ProtocolVersion::NEWEST);
         if !(oldest.number()..=newest.number()).contains(&self.node.protocol_max) {
             let problem = format!(
@@ -110,6 +114,17 @@ impl Config {
         let problem = problem.or_else(|| self.cluster.problem());
         let problem = problem.or_else(|| self.etcd.problem(&self.http));
         problem.map_or(Ok(()), |(key, problem)| Err(self.problem_with(key, problem)))
+    }
+
+    /// Checks the form of `node.data_dir`, unless its unusual part already exists in `base`.
+    pub(super) fn check_data_dir(&self, base: &Path) -> Result<(), ConfigError> {
+        let path = &self.node.data_dir;
+        let Err(unusual) = new_path::check(path) else { return Ok(()) };
+        let first = path.iter().next().filter(|_| matches!(unusual, UnusualPath::Relative(_)));
+        match base.join(first.map_or(&**path, Path::new)).exists() {
+            true => Ok(()),
+            false => Err(self.problem_with("node.data_dir", unusual.to_string())),
+        }
     }
 
     fn check_operators(&self) -> Result<(), ConfigError> {

@@ -49,6 +49,10 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.retain = Retain { bytes: retain.bytes.min(share), age: retain.age };
     host.trim_on_low_space = retain.trim_on_low_space;
     host.log = log_config(log);
+    #[cfg(feature = "quic")]
+    {
+        host.founder = crate::network::founder(config);
+    }
     host
 }
 

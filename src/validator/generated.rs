@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
-use quorate_driver_quorum::{Founder, QuorumConfig, Setup};
+use quorate_driver_api::Founder;
+use quorate_driver_quorum::{QuorumConfig, Setup};
 use quorate_host::data_dir_info;
 use quorate_replicator::SessionId;
 

@@ -105,7 +105,7 @@ fn intact_log_and_its_export_pass_the_audit() {
     let mut file = Vec::new();
     let audited = stored(dir.path(), &cluster.genesis, &options(), Some(&mut file)).unwrap();
     assert_eq!((audited.first, audited.height, audited.group), (1, 5, 1));
-    assert_eq!(audit_history(&file[..], Some(&cluster.genesis), None).unwrap(), audited);
+    assert_eq!(audit_history(&file[..], &cluster.genesis, None).unwrap(), audited);
     let audit_with_tip = |tip| {
         let mut options = options();
         options.tip = Some(tip);
@@ -253,12 +253,12 @@ fn evidence_is_reported_exported_and_verified() {
     let audited = stored(dir.path(), &cluster.genesis, &options(), Some(&mut file)).unwrap();
     let [ref evidence] = audited.evidence[..] else { panic!("{:?}", audited.evidence) };
     assert_eq!((evidence.validator(), evidence.description()), (2, "prevoted for two values"));
-    assert_eq!(audit_history(&file[..], Some(&cluster.genesis), None).unwrap(), audited);
+    assert_eq!(audit_history(&file[..], &cluster.genesis, None).unwrap(), audited);
 
     // Flip a bit in the evidence, which precedes the last record.
     let bytes = evidence.encode();
     let offset = file.windows(bytes.len()).position(|window| window == bytes).unwrap();
     file[offset + bytes.len() - 1] ^= 1;
-    let error = audit_history(&file[..], Some(&cluster.genesis), None).unwrap_err();
+    let error = audit_history(&file[..], &cluster.genesis, None).unwrap_err();
     assert!(error.to_string().contains("evidence against node 2"), "{error}");
 }

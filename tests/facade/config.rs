@@ -128,8 +128,8 @@ fn environment_overrides_the_file_and_keeps_types() {
 #[test]
 fn a_text_in_the_environment_stays_as_it_is() {
     for text in ["a\"b\\c", "x\"\nid = 9 #", "\t\u{1b}\u{7f}\r", "é\u{202e}😀 \\u0041 '''"] {
-        let variables = [("QUORATE_NODE_DATA_DIR", text), ("QUORATE_NODE_ID", "7")];
-        assert_eq!(environment(&variables).unwrap().node.data_dir.to_str(), Some(text));
+        let variables = [("QUORATE_HTTP_TOKENS_FILE", text), ("QUORATE_NODE_ID", "7")];
+        assert_eq!(environment(&variables).unwrap().http.tokens_file.to_str(), Some(text));
     }
 }
 

@@ -24,6 +24,7 @@ fn certificates(dir: &Path) {
         let issued = authority.issue(&subject, Validity::days(1)).unwrap();
         let name = |what: &str| dir.join(format!("{node}.{what}"));
         issued.save(&name("pem"), &name("key")).unwrap();
+        builtin::permit_founding(&name("key")).unwrap();
     }
     let subject = Subject::client(ClusterId::new([9; 16]), "test").unwrap();
     let issued = authority.issue(&subject, Validity::days(1)).unwrap();

@@ -90,6 +90,7 @@ async fn clients_have_locks_and_an_event_store() {
     let issue = |subject: &Subject| authority.issue(subject, Validity::days(1)).unwrap();
     let cluster = ClusterId::new([9; 16]);
     issue(&Subject::node(cluster, NodeId::new(1))).save(&at("1.pem"), &at("1.key")).unwrap();
+    quorate::builtin::permit_founding(&at("1.key")).unwrap();
     let text = "[node]\ndata_dir = \"data\"\n[driver]\nkind = \"raft\"\n[transport]\nkind = \"quic\"\n[transport.quic]\nlisten = \"127.0.0.1:0\"\n\
                 authority_file = \"ca.pem\"\ncertificate_file = \"1.pem\"\nkey_file = \"1.key\"\n";
     std::fs::write(at("node.toml"), text).unwrap();

@@ -20,7 +20,8 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
     let mut allowed = Vec::new();
     match name {
         "quorate-replicator" | "quorate-storage" | "quorate-certificate" | "quorate-planted" => {}
-        "quorate-objects" | "quorate-structure" => {}
+        "quorate-structure" => {}
+        "quorate-objects" => allowed.push("quorate-replicator"),
         "quorate-driver-api" => allowed.extend(LEAVES),
         "quorate-engine" => {
             allowed.extend(LEAVES);
@@ -53,7 +54,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
             allowed.extend(NETWORK);
         }
         "quorate-setup" => {
-            allowed.extend(["quorate-certificate", "quorate-driver-quorum", "quorate-replicator"]);
+            allowed.extend(["quorate-certificate", "quorate-driver-api", "quorate-replicator"]);
             allowed.push("quorate-transport-network");
         }
         "quorate-transport-quic" | "quorate-transport-tcp" => {

@@ -106,9 +106,9 @@ async fn backup_by_root_belongs_to_the_owner_of_the_location() {
 
 #[test]
 fn mistyped_url_is_not_taken_for_a_directory() {
-    for url in ["s3:/b/p", "S3:b", "s3//b", "gs:/b", "file:/b", "/n1/s3:/b", "s3:/me:hunter2@b"] {
+    for url in ["s3:/b/p", "S3:b", "s3//b", "gs:/b", "file:/b", "nas:/b", "s3:/me:hunter2@b"] {
         let message = Repository::open(url).unwrap_err().to_string();
-        assert!(message.contains("looks like a URL") && !message.contains("hunter2"), "{message}");
+        assert!(message.contains("s3://BUCKET") && !message.contains("hunter2"), "{message}");
     }
     Repository::open("backups/2027-03-01T14:30").unwrap();
 }

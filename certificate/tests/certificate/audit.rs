@@ -21,7 +21,7 @@ fn audit_blocks(chain: &Chain, blocks: &[Block]) -> Result<Audit, AuditError> {
 
 fn audit_file(chain: &Chain, file: &[u8]) -> Result<AuditReport, HistoryFileError> {
     let tip = (!chain.blocks.is_empty()).then(|| chain.tip());
-    audit_history(file, Some(&chain.genesis), tip)
+    audit_history(file, &chain.genesis, tip)
 }
 
 /// Writes `blocks` to a history file whose end record matches them.
@@ -89,16 +89,16 @@ fn known_tip_reveals_missing_tail() {
     for kept in 1..chain.blocks.len() {
         let file = file_of(&chain, &chain.blocks[..kept]);
         // Without a known tip, the shortened history is valid.
-        let audited = audit_history(&file[..], Some(&chain.genesis), None).unwrap();
+        let audited = audit_history(&file[..], &chain.genesis, None).unwrap();
         assert_eq!(audited.height, kept as u64);
-        let error = audit_history(&file[..], Some(&chain.genesis), Some((height, id)));
+        let error = audit_history(&file[..], &chain.genesis, Some((height, id)));
         let Err(HistoryFileError::Audit(error)) = error else { panic!("{error:?}") };
         assert_eq!(error, AuditError::Tail { height: kept as u64, wanted: height });
     }
     let file = chain.file();
     let inner = chain.blocks[4].header().id();
-    assert!(audit_history(&file[..], None, Some((5, inner))).is_ok());
-    let error = audit_history(&file[..], None, Some((5, id))).unwrap_err();
+    assert!(audit_history(&file[..], &chain.genesis, Some((5, inner))).is_ok());
+    let error = audit_history(&file[..], &chain.genesis, Some((5, id))).unwrap_err();
     assert!(
         matches!(error, HistoryFileError::Audit(AuditError::OtherTip { height: 5, .. })),
         "{error}"
@@ -144,7 +144,8 @@ fn trimmed_history_needs_earlier_changes() {
         // The first change is decided at height 3.
         assert_eq!(audit_file(&chain, &bare).is_ok(), first <= 3, "from height {first}");
     }
-    let error = audit_history(&chain.file_from(6)[..], None, Some((5, [0; 32]))).unwrap_err();
+    let error =
+        audit_history(&chain.file_from(6)[..], &chain.genesis, Some((5, [0; 32]))).unwrap_err();
     assert!(matches!(error, HistoryFileError::Audit(AuditError::Tip { height: 5 })), "{error}");
 }
 
@@ -250,7 +251,7 @@ fn a_header_that_a_quorum_signed_has_to_follow_the_one_before_it() {
 fn the_history_of_another_cluster_is_refused_whole_or_in_part() {
     let chain = Chain::example();
     let other = Cluster::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4);
-    let error = audit_history(&chain.file()[..], Some(&other.genesis), None).unwrap_err();
+    let error = audit_history(&chain.file()[..], &other.genesis, None).unwrap_err();
     assert!(matches!(error, HistoryFileError::Genesis { .. }), "{error}");
     // Another cluster with the same keys decides the same batches.
     let mut twin = Chain::new(Cluster::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4));
@@ -301,14 +302,17 @@ fn any_bit_flip_invalidates_history_file() {
         for bit in 0..file.len() * 8 {
             let mut flipped = file.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            // The corruption is detected even without a trusted genesis or tip.
-            let audited = audit_history(&flipped[..], None, None);
+            // The corruption is detected even without a trusted tip.
+            let audited = audit_history(&flipped[..], &chain.genesis, None);
             assert!(audited.is_err(), "bit {bit} of {}: {audited:?}", file.len() * 8);
         }
         for length in 0..file.len() {
-            assert!(audit_history(&file[..length], None, None).is_err(), "cut at {length}");
+            assert!(
+                audit_history(&file[..length], &chain.genesis, None).is_err(),
+                "cut at {length}"
+            );
         }
-        assert!(audit_history(&[&file[..], &[0]].concat()[..], None, None).is_err());
+        assert!(audit_history(&[&file[..], &[0]].concat()[..], &chain.genesis, None).is_err());
         assert_eq!(audit_file(&chain, &file).unwrap(), good);
     }
 }
@@ -330,7 +334,7 @@ fn proof_needs_earlier_changes_and_detects_any_bit_flip() {
     let proof = DecidedFrame::new(&chain.genesis, 0, changes, last.as_decided(), 0).unwrap();
     let bytes = proof.encode();
     let proof = DecidedFrame::decode(&bytes.clone().into()).unwrap();
-    let verified = proof.verify(Some(&chain.genesis)).unwrap();
+    let verified = proof.verify(&chain.genesis).unwrap();
     assert_eq!((verified.height, verified.id, verified.frame.slot), (3, chain.tip().1, 0));
     assert_eq!(
         (&*verified.frame.shard, verified.frame.serial, &*verified.frame.payload),
@@ -339,7 +343,8 @@ fn proof_needs_earlier_changes_and_detects_any_bit_flip() {
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        let verified = DecidedFrame::decode(&flipped.into()).map(|proof| proof.verify(None));
+        let verified =
+            DecidedFrame::decode(&flipped.into()).map(|proof| proof.verify(&chain.genesis));
         assert!(!matches!(verified, Ok(Ok(_))), "bit {bit}: {verified:?}");
     }
     for length in 0..bytes.len() {
@@ -347,9 +352,9 @@ fn proof_needs_earlier_changes_and_detects_any_bit_flip() {
     }
     // Without the change, the header names an unknown validator set.
     let bare = DecidedFrame::new(&chain.genesis, 0, [], last.as_decided(), 0).unwrap();
-    assert!(matches!(bare.verify(None), Err(ProofError::Decision(_))));
+    assert!(matches!(bare.verify(&chain.genesis), Err(ProofError::Decision(_))));
     let other = Cluster::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4);
-    let error = proof.verify(Some(&other.genesis)).unwrap_err();
+    let error = proof.verify(&other.genesis).unwrap_err();
     assert!(matches!(error, ProofError::Genesis { .. }), "{error}");
     // Slot 1 does not exist, and a validator change has no frames.
     assert_eq!(DecidedFrame::new(&chain.genesis, 0, [], last.as_decided(), 1), None);
@@ -372,14 +377,14 @@ proptest! {
             *byte = *new;
         }
         prop_assume!(corrupt != file);
-        prop_assert!(audit_history(&corrupt[..], None, None).is_err());
+        prop_assert!(audit_history(&corrupt[..], &chain.genesis, None).is_err());
     }
 
     #[test]
     fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let chain = Chain::new(Cluster::new(7, Scheme::Ed25519, FaultModel::Byzantine, 1));
         let file = [&chain.file()[..30], &bytes].concat();
-        prop_assert!(audit_history(&bytes[..], None, None).is_err());
-        prop_assert!(audit_history(&file[..], None, None).is_err());
+        prop_assert!(audit_history(&bytes[..], &chain.genesis, None).is_err());
+        prop_assert!(audit_history(&file[..], &chain.genesis, None).is_err());
     }
 }

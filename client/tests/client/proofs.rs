@@ -254,7 +254,7 @@ async fn accepts_carry_independently_verifiable_proofs() {
     let commits = decided.into_iter().map(|decision| decision.accepted().unwrap());
     for (serial, commit) in (0..).zip([opened].into_iter().chain(commits)) {
         let file = commit.proof.expect("the client asks for it").to_bytes();
-        let shown = DecidedFrame::decode(&file).unwrap().verify(Some(genesis)).unwrap();
+        let shown = DecidedFrame::decode(&file).unwrap().verify(genesis).unwrap();
         assert_eq!((shown.height, shown.frame.slot), (commit.position.index, commit.position.slot));
         assert_eq!((shown.frame.session, shown.frame.serial), (session.id().bytes(), serial));
     }
@@ -441,7 +441,7 @@ async fn client_follows_validator_changes() {
     let later = served.client_with(config.clone(), &[1]).await;
     let commit = later.session().unwrap().propose(&shard(), payload("later"), WITHIN).await;
     let file = commit.unwrap().proof.unwrap().to_bytes();
-    DecidedFrame::decode(&file).unwrap().verify(Some(genesis)).unwrap();
+    DecidedFrame::decode(&file).unwrap().verify(genesis).unwrap();
     for client in [client, later] {
         client.close().await;
     }

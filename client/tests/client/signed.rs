@@ -67,7 +67,7 @@ async fn client_with_genesis_signs_automatically() {
             let Decision::Accept(commit) = decision else { panic!("{decision:?}") };
             let proof = commit.proof.expect("it is proved").to_bytes();
             let proof = DecidedFrame::decode(&proof).unwrap();
-            let shown = proof.verify(Some(genesis)).unwrap();
+            let shown = proof.verify(genesis).unwrap();
             assert_eq!(shown.frame.serial, frame.id.serial);
             assert_eq!(shown.frame.payload, frame.payload);
         }

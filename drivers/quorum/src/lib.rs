@@ -19,7 +19,6 @@ mod calls;
 mod config;
 mod driver;
 mod engine;
-mod founder;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -39,6 +38,5 @@ mod tendermint;
 pub use config::QuorumConfig;
 pub use driver::QuorumDriver;
 pub use engine::QuorumEngine;
-pub use founder::{Founder, permit_founding};
 pub use setup::Setup;
 pub use stored::{changes_in, evidence_in};

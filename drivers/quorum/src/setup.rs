@@ -7,10 +7,10 @@ use std::string::FromUtf8Error;
 use std::sync::Arc;
 
 use quorate_certificate::{Genesis, Malformed, SigningKey};
+use quorate_driver_api::Founder;
 use quorate_replicator::key_file;
 
 use crate::config::QuorumConfig;
-use crate::founder::Founder;
 use crate::keys::SignatureCache;
 
 /// Maximum size of a genesis file: room for 100 validators with the longest keys in hexadecimal.

@@ -86,6 +86,7 @@ impl Offline<'_> {
         match self.fill(lock.pending(), input, accepted) {
             Ok((filled, groups)) => {
                 lock.commit(filled).map_err(|error| self.unusable(&error))?;
+                self.record_inventory();
                 let (cluster, node) = (ClusterId::new(identity.cluster), self.env.node);
                 Ok(RestoreReport { cluster, node, driver: self.driver.name(), groups })
             }

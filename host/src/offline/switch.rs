@@ -453,6 +453,8 @@ impl Offline<'_> {
         if found.iter().any(|it| it.replays_other_build) {
             tracing::warn!("{REAPPLIES}; the data from before is in {}", backup.display());
         }
+        drop(directory);
+        self.record_inventory();
         Ok(SwitchReport { from, to: self.driver.name(), node, backup, groups })
     }
 

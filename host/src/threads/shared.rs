@@ -52,6 +52,8 @@ pub(crate) struct StatusCache {
     stopped: BTreeMap<usize, String>,
     /// The first fault of the host, which stops all groups.
     pub(crate) fault: Option<String>,
+    /// Why a group without data has not founded the cluster.
+    pub(crate) founding_refusal: Option<String>,
     pub(crate) closing: bool,
     pub(crate) full: bool,
     /// Whether the next checkpoints end that.
@@ -87,6 +89,7 @@ impl Shared {
             jobs: BTreeMap::new(),
             stopped: BTreeMap::new(),
             fault: None,
+            founding_refusal: None,
             closing: false,
             full: false,
             awaits_checkpoint: false,
@@ -255,7 +258,9 @@ impl StatusCache {
                     Role::Learner => "this node does not vote, and has not caught up yet",
                     _ => "the log is being replayed, or there is no proposer yet",
                 };
-                Health::Waiting { reason: group.reason.as_deref().unwrap_or(not_yet).into() }
+                let refusal = self.founding_refusal.as_ref().filter(|_| group.members.is_empty());
+                let reason = refusal.or(group.reason.as_ref()).map_or(not_yet, String::as_str);
+                Health::Waiting { reason: reason.into() }
             }
         }
     }

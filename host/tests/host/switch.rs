@@ -222,7 +222,7 @@ async fn switch_reports_its_result_and_keeps_a_backup() {
     let names = std::fs::read_dir(&home.path).unwrap();
     let mut names: Vec<_> = names.map(|name| name.unwrap().file_name()).collect();
     names.sort();
-    assert_eq!(names, ["LOCK", "MANIFEST", "switched-3"]);
+    assert_eq!(names, ["LOCK", "MANIFEST", "inventory", "switched-3", "switched-4294967295"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,8 +5,10 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_certificate::SigningKey;
+use quorate_driver_api::FOUND_WITHIN;
 use quorate_replicator::{ClusterId, NodeId, SessionId};
 use quorate_transport_network::Subject;
 use serde::Deserialize;
@@ -48,6 +50,8 @@ pub struct Cluster {
     pub founding: Option<Founding>,
     /// Whether the nodes share a secret, so that they may change and move by themselves.
     pub has_secret: bool,
+    /// How long the permits of a new cluster are valid.
+    pub found_within: Duration,
 }
 
 /// The format of `cluster.toml`. The field names are stored and must not change.
@@ -85,6 +89,7 @@ impl Cluster {
             from: None,
             founding: None,
             has_secret: false,
+            found_within: FOUND_WITHIN,
         })
     }
 
@@ -124,6 +129,7 @@ impl Cluster {
             from: None,
             founding: None,
             has_secret: false,
+            found_within: FOUND_WITHIN,
         })
     }
 

@@ -49,7 +49,7 @@ impl Cluster {
             self.id,
             node.number(),
             self.id,
-            self.founders_for(node),
+            self.founder_numbers(),
             self.driver,
             self.driver_toml(),
             self.groups,
@@ -133,18 +133,6 @@ impl Cluster {
         for (node, address) in &self.nodes {
             writeln!(text, "{} = \"{address}\"", node.number())
                 .expect("writing to a String cannot fail");
-        }
-    }
-
-    /// Returns `node.founders` for the configuration of a node.
-    fn founders_for(&self, node: NodeId) -> Vec<u64> {
-        match &self.from {
-            // This node has already founded the cluster. If it loses its data, it must wait for the
-            // others instead of founding a second cluster.
-            Some((from, _)) if *from == node => {
-                self.nodes.keys().map(|node| node.number()).collect()
-            }
-            _ => self.founder_numbers(),
         }
     }
 }

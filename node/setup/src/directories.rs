@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_driver_api::permit_founding_within;
 use quorate_replicator::NodeId;
 use quorate_transport_network::{Authority, Issued, Subject, Validity};
 
@@ -65,6 +66,7 @@ impl Cluster {
         for node in self.nodes.keys().filter(|_| self.has_node_directories()) {
             let (own, credentials) = issue(Subject::node(self.id, *node))?;
             self.write_node(&own, *node, &credentials, program)?;
+            self.permit_founding(&own, *node)?;
         }
         // After a restore, a consortium begins with the node that has the data.
         let is_restored = self.from.is_some() && self.nodes.len() == 1;
@@ -78,6 +80,21 @@ impl Cluster {
         sync_directory(directory)?;
         write_public(&directory.join(CLUSTER_FILE), &self.to_toml())?;
         sync_directory(directory)
+    }
+
+    /// Writes the permit into the `directory` of a node, if it needs one to found this new cluster.
+    ///
+    /// # Errors
+    ///
+    /// The file exists, or cannot be written.
+    pub fn permit_founding(&self, directory: &Path, node: NodeId) -> Result<(), SetupError> {
+        let key = match &*self.driver {
+            _ if self.from.is_some() || !self.founders.contains(&node) => return Ok(()),
+            "raft" => directory.join("node.key"),
+            _ if self.begins_alone() => directory.join(KEY_FILE),
+            _ => return Ok(()),
+        };
+        permit_founding_within(&key, self.found_within).map_err(|it| SetupError::file(&key, it))
     }
 
     /// Fills the empty `directory` of a node.
@@ -98,13 +115,7 @@ impl Cluster {
     ) -> Result<(), SetupError> {
         hide_keys_from_git(directory)?;
         if let Some(key) = self.founding.as_ref().and_then(|it| it.keys.get(&node)) {
-            let path = directory.join(KEY_FILE);
-            write_secret(&path, &key.to_text())?;
-            #[cfg(feature = "quorum")]
-            if self.begins_alone() && self.founders == [node] {
-                quorate_driver_quorum::permit_founding(&path)
-                    .map_err(|error| SetupError::file(&path, error))?;
-            }
+            write_secret(&directory.join(KEY_FILE), &key.to_text())?;
         }
         let config = self.node_toml(node, &self.nodes[&node], None, program);
         self.write_holder(&directory.join("node"), credentials, &config)

@@ -1,14 +1,16 @@
 //! `quorate export`: the live keys as lines that `import` reads, in byte order.
+//!
+//! Each namespace is read at one revision. Namespaces share no revision.
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use quorate::kv::{Entry, OrgPage, OrgReadOptions, ReadOptions, Scan};
+use quorate::kv::{Entry, KvReadError, OrgPage, OrgReadOptions, PageToken, ReadOptions, Scan};
 use quorate::{Kv, ShardKey};
 
 use crate::cli::ExportArgs;
 use crate::exit::{Exit, Failure};
-use crate::keys::kv::read_failure;
+use crate::keys::kv::{page_at, read_failure};
 use crate::keys::ndjson;
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
@@ -17,6 +19,9 @@ use crate::terminal::output::{Stdout, output_failure};
 use crate::terminal::output_file::{Access, OutputFile};
 use crate::terminal::progress;
 use crate::terminal::stderr::eprint_line;
+
+/// The extensions whose data is in the export, or is no content that a user would miss in it.
+const NOT_MISSED: [&str; 3] = ["kv", "locks", "rules"];
 
 pub(crate) async fn run(
     spec: TargetSpec,
@@ -40,7 +45,7 @@ async fn to_file(
     path: &Path,
 ) -> Result<Exit, Stop> {
     let named = |error: io::Error| Failure::usage(format!("{}: {error}", path.display()));
-    let output = OutputFile::create(path, Access::Public).map_err(named)?;
+    let output = OutputFile::create(path, Access::Data).map_err(named)?;
     // Signals are caught to remove the temporary file. A write to a pipe can block, and would
     // delay them forever.
     let mut signals = match output.is_direct() {
@@ -59,15 +64,19 @@ async fn to(
     options: &OrgReadOptions,
     out: &mut dyn Write,
 ) -> Result<Exit, Failure> {
-    let mut export = Export { kv, options, out: BufWriter::new(out), keys: 0, exit: Exit::Done };
+    let out = BufWriter::new(out as &mut dyn Write);
+    let mut export = Export { kv, options, out, keys: 0, expiring: 0, exit: Exit::Done };
     if let Some(shard) = &arguments.namespace {
-        export.namespace(shard).await?;
+        export.namespace(shard, Scan::all(), None).await?;
     } else if let Some(org) = &arguments.org {
         export.org(org, Scan::all()).await?;
     } else {
         export.all().await?;
     }
     export.out.flush().map_err(output_failure)?;
+    if !arguments.keys_only {
+        export.report_omissions(arguments).await?;
+    }
     Ok(export.exit)
 }
 
@@ -76,6 +85,8 @@ struct Export<'a> {
     options: &'a OrgReadOptions,
     out: BufWriter<&'a mut dyn Write>,
     keys: usize,
+    /// The number of keys with a time to live.
+    expiring: usize,
     exit: Exit,
 }
 
@@ -89,7 +100,7 @@ impl Export<'_> {
                 return Ok(());
             }
             for (org, page) in batch {
-                if let Some(rest) = self.write_page(page)? {
+                if let Some(rest) = self.write_page(page).await? {
                     self.org(&org, rest).await?;
                 }
                 last = Some(org);
@@ -101,27 +112,73 @@ impl Export<'_> {
         loop {
             let page = self.kv.scan_org(org, &scan, self.options.clone()).await;
             let page = page.map_err(|error| read_failure(self.kv, error))?;
-            let Some(rest) = self.write_page(page)? else { return Ok(()) };
+            let Some(rest) = self.write_page(page).await? else { return Ok(()) };
             scan = rest;
         }
     }
 
-    /// Writes a page, and returns the scan of the rest of its organisation, if there is any.
-    fn write_page(&mut self, page: OrgPage) -> Result<Option<Scan>, Failure> {
+    /// Writes a page and the rest of its last namespace. Returns the scan of the rest of its
+    /// organisation, if there is any.
+    async fn write_page(&mut self, page: OrgPage) -> Result<Option<Scan>, Failure> {
         page.parts.iter().try_for_each(|part| self.write(&part.shard, &part.entries))?;
-        Ok(page.next.map(|next| Scan::all().after(next)))
+        let Some(mut next) = page.next else { return Ok(None) };
+        if let Some(part) = page.parts.last()
+            && let Some(last) = part.entries.last()
+        {
+            let rest = Scan::all().after(PageToken::new(last.key.clone()));
+            self.namespace(&part.shard, rest, Some(part.revision)).await?;
+            next = PageToken::after_namespace(&part.shard);
+        }
+        Ok(Some(Scan::all().after(next)))
     }
 
-    async fn namespace(&mut self, shard: &ShardKey) -> Result<(), Failure> {
-        let mut scan = Scan::all();
+    async fn namespace(
+        &mut self,
+        shard: &ShardKey,
+        mut scan: Scan,
+        mut revision: Option<u64>,
+    ) -> Result<(), Failure> {
         loop {
             let options = ReadOptions::default().within(self.options.within);
-            let page = self.kv.scan(shard, &scan, options).await;
-            let page = page.map_err(|error| read_failure(self.kv, error))?;
+            let page = page_at(self.kv, shard, &scan, revision, options).await?;
             self.write(shard, &page.entries)?;
             let Some(next) = page.next else { return Ok(()) };
-            scan = scan.after(next);
+            (scan, revision) = (scan.after(next), Some(page.revision));
         }
+    }
+
+    /// Names the data that the format cannot hold.
+    async fn report_omissions(&mut self, arguments: &ExportArgs) -> Result<(), Failure> {
+        let (kv, within) = (self.kv, self.options.within);
+        let uses = match &arguments.namespace {
+            Some(shard) => kv.extensions_of(shard, within).await,
+            None => kv.extensions_in_use(arguments.org.as_deref(), within).await,
+        };
+        let mut omitted = match uses {
+            Err(KvReadError::Refused(_)) => {
+                vec!["any events, etcd keys and typed values, which this node cannot count".into()]
+            }
+            uses => {
+                let uses = uses.map_err(|error| read_failure(kv, error))?.into_iter();
+                let missed = uses.filter(|(name, _)| !NOT_MISSED.contains(&&**name));
+                Vec::from_iter(missed.map(|(name, it)| match it.namespaces - 1 {
+                    0 => format!("the data of `{name}` in {}", it.first),
+                    more => format!("the data of `{name}` in {} and {more} more", it.first),
+                }))
+            }
+        };
+        if self.expiring > 0 {
+            omitted.push(format!("the time to live of {} of its keys", self.expiring));
+        }
+        if !omitted.is_empty() {
+            eprint_line(&format!(
+                "the export lacks {}. `quorate backup` saves everything; --keys-only accepts an \
+                 export of only the keys and values\n",
+                omitted.join("; ")
+            ));
+            self.exit = Exit::Problems;
+        }
+        Ok(())
     }
 
     fn write(&mut self, shard: &ShardKey, entries: &[Entry]) -> Result<(), Failure> {
@@ -136,6 +193,7 @@ impl Export<'_> {
                 .map_err(output_failure)?;
         }
         self.keys += entries.len();
+        self.expiring += entries.iter().filter(|it| it.expires.is_some()).count();
         progress::report(format_args!("{} keys, now in {shard}", self.keys));
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 
 use quorate::kv::{
-    Condition, DeleteOptions, Entry, KvError, KvReadError, PutOptions, ReadOptions, Scan,
+    Condition, DeleteOptions, Entry, KvError, KvReadError, Page, PutOptions, ReadOptions, Scan,
 };
 use quorate::limits::FRAME_BYTES_MAX;
 use quorate::shard::StateLimit;
@@ -229,11 +229,11 @@ async fn list(
 ) -> Result<Exit, Failure> {
     let mut left = limit.unwrap_or(u64::MAX);
     let mut scan = Scan::prefix(prefix.as_bytes());
-    let mut out = Stdout::new();
+    let (mut out, mut revision) = (Stdout::new(), None);
     while left > 0 {
         let keys_max = usize::try_from(left).unwrap_or(usize::MAX);
-        let page = kv.scan(shard, &scan.clone().limit(keys_max), options).await;
-        let page = page.map_err(|error| read_failure(kv, error))?;
+        let page = page_at(kv, shard, &scan.clone().limit(keys_max), revision, options).await?;
+        revision = Some(page.revision);
         left -= page.entries.len() as u64;
         for entry in &page.entries {
             let line = match output {
@@ -250,6 +250,28 @@ async fn list(
     }
     out.flush().map_err(output_failure)?;
     Ok(Exit::Done)
+}
+
+/// Reads a page at the `revision` of the earlier pages, so that no transaction appears in part.
+pub(crate) async fn page_at(
+    kv: &Kv,
+    shard: &ShardKey,
+    scan: &Scan,
+    revision: Option<u64>,
+    options: ReadOptions,
+) -> Result<Page, Failure> {
+    let page = match revision {
+        Some(revision) => kv.scan_at(shard, scan, revision, options).await,
+        None => kv.scan(shard, scan, options).await.map(Some),
+    };
+    page.map_err(|error| read_failure(kv, error))?.ok_or_else(|| Failure {
+        exit: Exit::Problems,
+        message: format!(
+            "the output is incomplete: {shard} has changed meanwhile, and the node no longer has \
+             its earlier keys. Try again with a file as the output, or raise \
+             retain.history_bytes; a node of 0.1.5 needs a pause of the writers"
+        ),
+    })
 }
 
 async fn limit(

@@ -35,12 +35,6 @@ pub(crate) fn write(
     to: &Path,
     output: Output,
 ) -> Result<Exit, Failure> {
-    if global.connect.is_some() {
-        return Err(Failure::usage(
-            "--proof reads the data of a stopped node: stop a node, and use --config instead of \
-             --connect",
-        ));
-    }
     let config = global.config().map_err(Failure::usage)?;
     if config.driver.kind != QUORUM {
         return Err(Failure::usage(format!(
@@ -63,11 +57,11 @@ pub(crate) fn write(
         return Ok(Exit::Problems);
     };
     // Verify the proof as its recipient will.
-    let shown = proof.verify(Some(&genesis)).map_err(Failure::service)?;
+    let shown = proof.verify(&genesis).map_err(Failure::service)?;
     let failed = |error: io::Error| {
         Failure::usage(format!("{}: {error}; name a new file with --proof", to.display()))
     };
-    write_new(to, &proof.encode(), Access::Public).map_err(failed)?;
+    write_new(to, &proof.encode(), Access::Data).map_err(failed)?;
     report(&shown, output)?;
     Ok(Exit::Done)
 }
@@ -148,7 +142,7 @@ pub(crate) const BYTES_MAX: usize = PROOF_BYTES_MAX;
 pub(crate) fn verify(
     path: &Path,
     bytes: Vec<u8>,
-    genesis: Option<&Genesis>,
+    genesis: &Genesis,
     output: Output,
 ) -> Result<Exit, Failure> {
     let refused = |problem: String| Failure {

@@ -26,28 +26,17 @@ pub(crate) enum TargetSpec {
 }
 
 impl TargetSpec {
-    /// Selects the target from the global options.
+    /// Reads the configuration of the [selected](super::selection) target.
     ///
     /// # Errors
     ///
-    /// A configuration is invalid, or `--connect` is combined with an option for a local node.
+    /// A configuration is invalid.
     pub(crate) fn of(global: &Global) -> Result<Self, Failure> {
         let Some(file) = &global.connect else {
             let config = global.config().map_err(Failure::usage)?;
             return Ok(Self::Local(Box::new(config), global.machine.clone()));
         };
-        let local_flags = [
-            ("--data-dir", global.data_dir.is_some()),
-            ("--driver", global.driver.is_some()),
-            ("--durability", global.durability.is_some()),
-            ("--no-create", global.no_create),
-        ];
-        if let Some((flag, _)) = local_flags.iter().find(|(_, is_set)| *is_set) {
-            return Err(Failure::usage(format!(
-                "{flag} cannot be used with --connect (or QUORATE_CONNECT); omit one of them"
-            )));
-        }
-        if !is_address(file) || file.exists() {
+        if !is_address(file) {
             return Ok(Self::Remote(Box::new(ClientConfig::from_file(file).map_err(failure)?)));
         }
         let Some(credential) = &global.credential else {
@@ -137,11 +126,13 @@ impl TargetSpec {
     }
 }
 
-/// Returns whether `file` looks like a host, HOST:PORT, a list of those, or a URL.
-fn is_address(file: &Path) -> bool {
+/// Returns whether `file` does not exist, and looks like a host, HOST:PORT, a list of those, or a
+/// URL.
+pub(super) fn is_address(file: &Path) -> bool {
     let text = file.to_string_lossy();
     let has_port = text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    has_port || text.contains("://") || text == "localhost" || text.parse::<IpAddr>().is_ok()
+    let is_host = text == "localhost" || text.parse::<IpAddr>().is_ok();
+    (has_port || is_host || text.contains("://")) && !file.exists()
 }
 
 /// Connects to a cluster.

@@ -19,6 +19,7 @@ use crate::keys::proof;
 use crate::nodes::open;
 use crate::setup::founding::{QUORUM, read_genesis};
 use crate::terminal::output::print_as;
+use crate::terminal::output_file::{Access, create_new};
 use crate::terminal::stderr::eprint_line;
 
 /// Length of the prefix that identifies the type of a file.
@@ -45,12 +46,10 @@ pub(crate) fn run(
                 )));
             }
             let mut opened = opened(path)?;
-            if given.is_none() {
-                eprint_line(
-                    "no --genesis given, so the genesis in the file is used; compare its hash \
-                     with a trusted copy\n",
-                );
-            }
+            let genesis = match given {
+                Some(genesis) => genesis,
+                None => configured_genesis(&config()?, path)?,
+            };
             let mut begin = Vec::new();
             let unread = |error| Failure::usage(format!("{}: {error}", path.display()));
             (&mut opened).take(MAGIC_BYTES).read_to_end(&mut begin).map_err(unread)?;
@@ -63,9 +62,9 @@ pub(crate) fn run(
                 }
                 let more = opened.take(proof::BYTES_MAX as u64 + 1).read_to_end(&mut begin);
                 more.map_err(unread)?;
-                return proof::verify(path, begin, given.as_ref(), output);
+                return proof::verify(path, begin, &genesis, output);
             }
-            file(path, io::Cursor::new(begin).chain(opened), given.as_ref(), *tip)?
+            file(path, io::Cursor::new(begin).chain(opened), &genesis, *tip)?
         }
         path => {
             let (data_dir, genesis) = stored_in(config, path.as_deref(), given)?;
@@ -99,7 +98,7 @@ fn opened(path: &Path) -> Result<File, Failure> {
 fn file(
     path: &Path,
     from: impl Read,
-    genesis: Option<&Genesis>,
+    genesis: &Genesis,
     tip: Option<Tip>,
 ) -> Result<AuditReport, Failure> {
     let tip = tip.map(|tip| (tip.height, tip.id));
@@ -160,7 +159,7 @@ fn other_groups(data_dir: &Path, genesis: &Genesis) -> Result<Vec<AuditReport>, 
 
 /// Creates a new file. An existing one may be an audit record, and is never overwritten.
 fn create(path: &Path) -> Result<BufWriter<File>, Failure> {
-    let file = File::create_new(path).map_err(|error| {
+    let file = create_new(path, Access::Data.new_mode()).map_err(|error| {
         Failure::usage(format!("{}: {error}; name a new file with --export", path.display()))
     })?;
     Ok(BufWriter::new(file))
@@ -177,20 +176,21 @@ fn stored_in(
     }
     let config = config()?;
     let data_dir = path.map_or_else(|| config.node.data_dir.clone(), Path::to_owned);
-    let genesis = match given {
-        Some(genesis) => genesis,
-        None if config.driver.kind == QUORUM => builtin::genesis(&config).map_err(open::failure)?,
-        None => {
-            return Err(Failure::usage(format!(
-                "{} must be verified against a genesis: name its file with --genesis, or the \
-                 node's configuration with --config; `quorate init-cluster` creates \
-                 {GENESIS_FILE}. For a node that generated its genesis, pass --driver {QUORUM} \
-                 and --data-dir",
-                data_dir.display()
-            )));
-        }
-    };
+    let genesis = given.map_or_else(|| configured_genesis(&config, &data_dir), Ok)?;
     Ok((data_dir, genesis))
+}
+
+/// Returns the genesis of the configured node. The one in the `audited` data proves nothing.
+fn configured_genesis(config: &Config, audited: &Path) -> Result<Genesis, Failure> {
+    if config.driver.kind == QUORUM {
+        return builtin::genesis(config).map_err(open::failure);
+    }
+    Err(Failure::usage(format!(
+        "{} must be verified against a genesis: name its file with --genesis, or the node's \
+         configuration with --config; `quorate init-cluster` creates {GENESIS_FILE}. For a node \
+         that generated its genesis, pass --driver {QUORUM} and --data-dir",
+        audited.display()
+    )))
 }
 
 /// Prints the results. The `others` groups use another format, so that scripts which match the

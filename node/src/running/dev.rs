@@ -64,6 +64,7 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
     let dir = &arguments.dir;
     let cluster = cluster(global, arguments)?;
     let _lock = lock(dir)?;
+    renew_permits(&cluster, dir)?;
     let has_etcd = cfg!(feature = "etcd") && matches!(global.machine, Machine::Shards(_));
     // Keep all sockets open, so that the ports are distinct.
     let mut sockets = Vec::new();
@@ -116,6 +117,22 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
         _ = terminate.recv() => Ok(Exit::Service),
         _ = interrupt.recv() => Ok(Exit::Service),
     }
+}
+
+/// Lets the nodes found the cluster again if none has data, as after the deletion of all `data`.
+fn renew_permits(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
+    let directories = || cluster.nodes.keys().map(|node| (*node, dir.join(node.to_string())));
+    if cluster.driver != "raft" || directories().any(|(_, it)| it.join("data/MANIFEST").exists()) {
+        return Ok(());
+    }
+    for (node, directory) in directories() {
+        for name in ["node.founding", "node.founded"] {
+            // A file that stays makes the next step or the node fail, with its name.
+            let _ = fs::remove_file(directory.join(name));
+        }
+        cluster.permit_founding(&directory, node)?;
+    }
+    Ok(())
 }
 
 /// Loads the cluster from its directory, or creates a new one.

@@ -32,7 +32,6 @@ use crate::nodes::open::{self, AnyNode, Opened};
 use crate::running::serve_args::ServeArgs;
 use crate::running::{etcd, http, startup, supervisor};
 use crate::setup::certs;
-use crate::setup::founding::QUORUM;
 use crate::stored_data::backup;
 use crate::tasks::{Task, Tasks};
 use crate::terminal::stderr::eprint_dated;
@@ -81,10 +80,6 @@ async fn serve(
     let has_secret = config.cluster.has_secret();
     // With a secret, the node has no certificate files, and renews by itself.
     let network_config = network_config.filter(|_| !has_secret);
-    let founds_alone =
-        !has_secret && config.node.founders.iter().all(|founder| *founder == config.node.id);
-    // A validator needs a one-time permission to found a cluster alone.
-    let may_found_alone = founds_alone && config.driver.kind != QUORUM;
     // Accept connections during replay. A log line reports when the node is ready.
     config.node.open_within = Duration::ZERO;
     let about = format!(
@@ -93,6 +88,8 @@ async fn serve(
         config.node.durability,
         config.node.data_dir.display()
     );
+    // A node must not stay down for the location of its backups.
+    let unusual_location = config.backup.unusual_path().inspect(|_| config.backup.url.clear());
     let backups = config.backup.clone();
     startup::check(&config, machine)?;
     let (mut listener, mut probes) = (http::bind(&config, arguments.dev_http_port)?, None);
@@ -150,7 +147,11 @@ async fn serve(
         Ok(schedule) => schedule,
         Err(error) => return open::close(&node, Err(backup::failure(error))).await.map(Some),
     };
-    let mut status_log = StatusLog::new(node.status().node, may_found_alone);
+    if let Some(unusual) = unusual_location {
+        let problem = format!("this node makes no backups, because backup.url {unusual}");
+        node.report_problem(ProblemKind::BackupFailing, Some(problem));
+    }
+    let mut status_log = StatusLog::new(node.status().node);
     status_log.log(&format!("{listens}, {about}"));
     if let Some(server) = &server {
         status_log.log(&format!("serves {}", server.url()));
@@ -304,8 +305,6 @@ struct StatusLog {
     node: NodeId,
     health: Option<String>,
     leaders: Option<String>,
-    /// Whether the node would found its own cluster after losing its data. Cleared after warning.
-    may_found_alone: bool,
     /// The last logged reason for each unreachable peer.
     unreached: BTreeMap<NodeId, String>,
     /// The advice for each kind of problem that was logged, and has not ended.
@@ -313,9 +312,9 @@ struct StatusLog {
 }
 
 impl StatusLog {
-    fn new(node: NodeId, may_found_alone: bool) -> Self {
+    fn new(node: NodeId) -> Self {
         let (unreached, problems) = Default::default();
-        Self { node, health: None, leaders: None, may_found_alone, unreached, problems }
+        Self { node, health: None, leaders: None, unreached, problems }
     }
 
     fn log(&self, what: &str) {
@@ -333,13 +332,6 @@ impl StatusLog {
             && self.leaders.as_ref() != Some(leaders)
         {
             self.log(leaders);
-        }
-        if self.may_found_alone && status.groups.iter().any(|group| group.members.len() > 1) {
-            self.log(
-                "warns: other nodes have joined, but node.founders lists only this node; list all \
-                 of them, or this node founds a second cluster if it loses its data",
-            );
-            self.may_found_alone = false;
         }
         self.log_problems(&status.problems);
         self.health = Some(health);

@@ -36,9 +36,9 @@ pub(crate) struct InitClusterArgs {
     #[arg(long, value_delimiter = ',', value_name = "FILE,..")]
     #[arg(conflicts_with_all = ["founders", "nodes", "from", "scheme"])]
     pub(crate) cards: Vec<PathBuf>,
-    /// With --founders: how long they may found the cluster
+    /// How long the first nodes may found the cluster
     #[arg(long, value_name = "TIME", default_value = "1day")]
-    #[arg(conflicts_with_all = ["nodes", "cards", "from"], value_parser = humantime::parse_duration)]
+    #[arg(conflicts_with_all = ["cards", "from"], value_parser = humantime::parse_duration)]
     pub(crate) found_within: Duration,
     /// The directory to create; if it exists, it must be empty
     #[arg(long, value_name = "DIR")]

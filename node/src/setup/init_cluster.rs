@@ -68,7 +68,7 @@ pub(crate) fn cluster(
             "the nodes get the directory {SHARED_DIRECTORY:?}; give the client another name"
         )));
     }
-    cluster.has_secret = !founders.is_empty();
+    (cluster.has_secret, cluster.found_within) = (!founders.is_empty(), arguments.found_within);
     // A cluster that grows from a node is founded already.
     let found_until =
         from.is_none().then(|| SystemTime::now() + arguments.found_within.min(FOUND_WITHIN_MAX));

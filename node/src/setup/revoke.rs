@@ -120,12 +120,6 @@ fn of_client(
     if own.subject.as_ref() == Some(&subject) {
         return Err(Failure::usage("this is the command's own client; use another one"));
     }
-    if !directory.join(name).exists() && card::certificate_of(directory, name)?.is_none() {
-        eprint_line(&format!(
-            "warning: {} has no client {name}; check the name, unless etcd.client_names has it\n",
-            directory.display()
-        ));
-    }
     // This clock may be behind the one that has issued a certificate.
     let issued = CertificateInfo::read(&directory.join(name).join("client.pem")).ok();
     let issued = issued.and_then(|chain| Some(chain.first()?.not_before));
@@ -134,6 +128,15 @@ fn of_client(
     let until = issued.into_iter().chain(renewed).fold(SystemTime::now(), SystemTime::max);
     let revocation = client_revocation(name, until);
     Ok((sha256_hex(revocation.as_bytes()), revocation))
+}
+
+/// Returns whether the cluster directory or the policy has a client of this name.
+fn is_known(name: &str, directory: &Path, policy: &Policy) -> Result<bool, Failure> {
+    let limited = policy.principal_limits().map(|(name, _)| name);
+    let principals = policy.rules().map(|rule| rule.principal).chain(limited);
+    Ok(principals.chain(policy.keys().map(|(name, _)| name)).any(|it| it == name)
+        || directory.join(name).exists()
+        || card::certificate_of(directory, name)?.is_some())
 }
 
 /// Returns the revocations in `directory` that concern the cluster of the `own` certificate.
@@ -292,6 +295,17 @@ async fn revoke(
     }
     remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
     check_in_effect(client, &keys).await?;
+    // A refusal would fail an operator who has already deleted the folder of a stolen client.
+    if let Some(name) = &arguments.client
+        && !is_known(name, directory, &policies[0])?
+    {
+        let message = format!(
+            "revoked the name {name}, but neither {} nor the access rules have such a client; \
+             check the spelling, unless you have deleted its folder, or etcd.client_names has it",
+            directory.display()
+        );
+        return Err(Failure { exit: Exit::Problems, message });
+    }
     Ok(entries)
 }
 

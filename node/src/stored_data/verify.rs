@@ -12,9 +12,9 @@ use crate::nodes::{open, stored};
 use crate::plug_ins;
 use crate::terminal::output::print_as;
 
-const WITHOUT_INVENTORY: &str = "not checked: whether files or the last writes are missing, \
-    because the directory has no valid inventory; a restore, an older release or an incomplete \
-    copy leaves none, and the next start writes one";
+const WITHOUT_INVENTORY: &str = "the data may be incomplete: the directory has no inventory, which \
+    would show missing files and writes. If this is a copy, copy the whole directory again. If an \
+    older release has written it, start the node once. The files that are present are intact";
 
 pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<Exit, Failure> {
     if config.node.durability == Durability::Memory {
@@ -29,7 +29,7 @@ pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<
         output,
         || {
             let groups = Vec::from_iter(reports.iter().map(as_json));
-            json!({ "ok": true, "has_inventory": has_inventory, "groups": groups })
+            json!({ "ok": has_inventory, "has_inventory": has_inventory, "groups": groups })
         },
         || {
             let mut parts = Vec::from_iter(reports.iter().map(as_text));
@@ -41,11 +41,12 @@ pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<
                     it.outdated_log.as_ref()?
                 ))
             }));
-            parts.extend((!has_inventory).then(|| WITHOUT_INVENTORY.into()));
-            format!("all stored data is intact\n{}", parts.join("\n"))
+            let result =
+                if has_inventory { "all stored data is intact" } else { WITHOUT_INVENTORY };
+            format!("{result}\n{}", parts.join("\n"))
         },
     )?;
-    Ok(Exit::Done)
+    Ok(if has_inventory { Exit::Done } else { Exit::Problems })
 }
 
 fn as_json(report: &VerifyReport) -> Value {

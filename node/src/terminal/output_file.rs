@@ -16,21 +16,23 @@ const LINKS_MAX: usize = 40;
 pub(crate) enum Access {
     /// The umask decides, or the mode of the replaced file.
     Public,
+    /// The owner, like a data directory. A replaced file keeps its mode.
+    Data,
     /// The owner, and the group if the replaced file was readable by just these two.
     Secret,
 }
 
 impl Access {
-    fn new_mode(self) -> u32 {
+    pub(crate) const fn new_mode(self) -> u32 {
         match self {
             Self::Public => 0o666,
-            Self::Secret => 0o600,
+            Self::Data | Self::Secret => 0o600,
         }
     }
 
     fn inherited_mode(self, old: &Metadata) -> u32 {
         match self {
-            Self::Public => old.mode() & 0o7777,
+            Self::Public | Self::Data => old.mode() & 0o7777,
             Self::Secret if old.mode() & 0o037 != 0 => self.new_mode(),
             Self::Secret => old.mode() & 0o740,
         }
@@ -231,7 +233,7 @@ fn temporary_beside(path: &Path, mode: u32) -> io::Result<(File, TempPath)> {
     Ok(temporary_name().make_in(directory_of(path), |path| create_new(path, mode))?.into_parts())
 }
 
-fn create_new(path: &Path, mode: u32) -> io::Result<File> {
+pub(crate) fn create_new(path: &Path, mode: u32) -> io::Result<File> {
     File::options().read(true).write(true).create_new(true).mode(mode).open(path)
 }
 

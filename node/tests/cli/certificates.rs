@@ -48,7 +48,9 @@ fn a_cluster_is_made_with_one_directory_for_each_node_and_client() {
     assert_eq!(files(&cluster), parts);
     for (directory, kind) in [("n1", "node"), ("n2", "node"), ("n7", "node"), ("ops", "client")] {
         let names = ["key", "pem", "toml"].map(|ending| format!("{kind}.{ending}"));
-        let found = files(&cluster.join(directory));
+        let mut found = files(&cluster.join(directory));
+        let permits = found.extract_if(.., |it| it == "node.founding").count();
+        assert_eq!(permits, usize::from(kind == "node"), "{directory}");
         assert_eq!(found[0], "authority.pem");
         assert_eq!(found[1..], names, "{directory}");
         assert_eq!(

@@ -305,8 +305,6 @@ fn node_restores_later_members_from_its_checkpoint() {
     // The configuration of n1 does not list n2, which it needs for a majority.
     let mut one = serve(1);
     one.wait_for("is ready");
-    let warning = "warns: other nodes have joined, but node.founders lists only this node";
-    one.first(warning, |line| line.contains(warning).then_some(()));
     cluster.ok(&["kv", "put", "acme/cfg", "k", "last"]);
 }
 

@@ -141,7 +141,7 @@ fn history_is_auditable_from_a_switch_to_quorum() {
     let empty = quorum(&["audit"]).out;
     assert!(empty.starts_with("nothing has been decided yet"), "{empty}");
     assert_eq!(quorum(&["audit", "--export", "e"]).out, empty);
-    assert_eq!(ok(&place, &["audit", "e", "--genesis", "made/genesis.toml"]).out, empty);
+    assert_eq!(place.ok("audit e --genesis made/genesis.toml"), empty);
 
     assert_eq!(quorum(&["kv", "get", "acme/cfg", "colour"]).out, "blue");
     assert_eq!(quorum(&["kv", "put", "acme/cfg", "colour", "red"]).out, "3\n");
@@ -149,12 +149,12 @@ fn history_is_auditable_from_a_switch_to_quorum() {
     let index = left["index"].as_u64().unwrap();
     assert_eq!(audited["first"].as_u64(), Some(index + 1), "{audited}");
     assert_eq!(audited["inherited"], left["history"]);
-    let words = ok(&place, &["audit", "h", "--genesis", "made/genesis.toml"]).out;
+    let words = place.ok("audit h --genesis made/genesis.toml");
     let origin = format!("they continue from another driver's state at index {index}");
     assert!(words.contains(&origin), "{words}");
     let proved = quorum(&["kv", "get", "acme/cfg", "colour", "--proof", "p"]);
     assert_eq!(proved.code, 0);
-    ok(&place, &["audit", "p", "--genesis", "made/genesis.toml"]);
+    place.ok("audit p --genesis made/genesis.toml");
 
     let back = quorum(&["driver", "switch", "--to", "local", "-o", "json"]).json();
     assert_eq!((&back["groups"][0]["epoch"], &back["voters"]), (&json!(3), &json!([1])));
@@ -183,7 +183,7 @@ fn a_node_that_grew_to_a_cluster_founds_no_second_one_when_its_data_is_lost() {
     one.kill();
     fs::remove_dir_all(cluster.place.data()).unwrap();
     let mut again = cluster.serve(1);
-    again.wait_for("this directory is not the one that n1 was founded with");
+    again.wait_for("n1 has no data, and waits to be added");
 }
 
 #[test]

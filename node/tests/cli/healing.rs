@@ -117,16 +117,6 @@ fn node_leaves_a_volume_alone_that_is_mounted_after_its_start() {
 }
 
 #[test]
-fn verify_says_what_it_cannot_check_without_an_inventory() {
-    let place = TestDir::new();
-    place.ok("kv put a/b k v");
-    fs::remove_dir_all(place.path("quorate-data/switched-4294967295")).unwrap();
-    assert!(place.ok("verify").contains("not checked: "));
-    place.ok("kv put a/b k v");
-    assert!(!place.ok("verify").contains("not checked: "));
-}
-
-#[test]
 fn compose_file_enables_what_init_cluster_enables() {
     let place = TestDir::new();
     let line = ["init-cluster", "--founders", "a:1,b:1,c:1", "--out", "cluster"];

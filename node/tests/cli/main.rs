@@ -11,6 +11,7 @@ mod common;
 mod connect;
 mod custom_machine;
 mod database;
+mod defaults;
 mod deploy;
 mod dev;
 mod docs;

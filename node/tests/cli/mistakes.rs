@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate::tls::{Authority, CertificateInfo, Subject, Validity};
 use quorate::{ClusterId, NodeId};
+use rustix::process::Signal;
 
 use crate::common::process::{Cluster, Process, free_addresses};
 use crate::common::wait::wait_for_outcome;
@@ -409,7 +410,9 @@ fn mistakes_with_nodes_and_directories_are_reported() {
     );
 
     // A copy of n2's directory, on another machine.
+    nodes[1].signal(Signal::STOP);
     copy(&cluster.place.path("cluster/n2/data"), &cluster.place.path("cluster/n2/copy"));
+    nodes[1].signal(Signal::CONT);
     let text = fs::read_to_string(cluster.node_toml(2)).unwrap();
     let text = text.replace(&cluster.addresses[1], &free_addresses(1)[0]);
     let text = text.replace("\"data\"", "\"copy\"");

@@ -72,7 +72,7 @@ fn refused_put_has_no_proof_and_an_old_tip_is_no_forgery() {
     }
     refused(&quorum("kv get land/owners castle --proof proof"), 1, &["does not exist"]);
     assert_eq!(quorum("kv get land/owners house --proof proof").code, 0);
-    let shown = place.ok("audit proof");
+    let shown = quorum("audit proof").out;
     assert!(shown.contains("= \"ann\"") && shown.contains("effect   not proved"), "{shown}");
 
     assert_eq!(quorum("audit --export history").code, 0);

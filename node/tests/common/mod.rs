@@ -78,8 +78,12 @@ impl TestDir {
         &self,
         arguments: impl IntoIterator<Item = A>,
     ) -> Command {
+        let arguments = Vec::from_iter(arguments.into_iter().map(|it| it.as_ref().to_owned()));
         let mut command = self.bare();
-        command.arg("--data-dir").arg(self.data()).args(arguments);
+        if takes_target(&arguments) {
+            command.arg("--data-dir").arg(self.data());
+        }
+        command.args(arguments);
         command
     }
 
@@ -180,4 +184,22 @@ pub(crate) fn refused(ended: &Ended, code: i32, words: &[&str]) {
     let messages = ended.err.lines().filter(|line| line.starts_with("quorate: ")).count();
     assert!(messages <= 1, "more than one message: {}", ended.err);
     assert!(!ended.err.contains("panicked"), "{}", ended.err);
+}
+
+/// Returns `false` for the commands that work only on the files which they name.
+pub(crate) fn takes_target(arguments: &[impl AsRef<std::ffi::OsStr>]) -> bool {
+    let words = Vec::from_iter(arguments.iter().filter_map(|it| it.as_ref().to_str()));
+    let is_without = |words: &[&str]| {
+        matches!(
+            words,
+            ["init-cluster" | "init-node" | "completions" | "man" | "dev", ..]
+                | ["backup", "list" | "verify" | "prune", ..]
+                | ["certs", "renew" | "new-secret" | "new-token", ..]
+                | ["access", "keygen", ..]
+                | ["validator", "init" | "install" | "new-client" | "scheme", ..]
+        )
+    };
+    // Options may precede the command.
+    let start = words.chunks(2).take_while(|it| it[0].starts_with('-')).count() * 2;
+    !is_without(words.get(start..).unwrap_or_default())
 }

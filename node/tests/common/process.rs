@@ -295,7 +295,10 @@ impl Cluster {
     /// A command of the client with this configuration.
     pub(crate) fn command_of(&self, client_toml: &Path, arguments: &[&str]) -> Command {
         let mut command = self.place.bare();
-        command.arg("--connect").arg(client_toml).args(arguments);
+        if super::takes_target(arguments) {
+            command.arg("--connect").arg(client_toml);
+        }
+        command.args(arguments);
         command
     }
 
@@ -306,7 +309,9 @@ impl Cluster {
     /// Runs a command that must succeed, and gives it all the time that it needs.
     #[track_caller]
     pub(crate) fn ok(&self, arguments: &[&str]) -> Ended {
-        let mut command = patient(self.command(&[]));
+        let command =
+            if super::takes_target(arguments) { self.command(&[]) } else { self.place.bare() };
+        let mut command = patient(command);
         command.args(arguments);
         succeed(command)
     }

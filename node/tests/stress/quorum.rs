@@ -211,7 +211,7 @@ fn mutations(cluster: &Cluster) {
     for at in (0..bytes.len()).step_by(step) {
         let mut flipped = bytes.clone();
         flipped[at] ^= 1 << (at % 8);
-        assert!(audit_history(&flipped[..], Some(&genesis), None).is_err(), "byte {at}");
+        assert!(audit_history(&flipped[..], &genesis, None).is_err(), "byte {at}");
     }
     let mut flipped = bytes.clone();
     flipped[bytes.len() / 2] ^= 1;

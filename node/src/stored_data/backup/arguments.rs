@@ -9,6 +9,7 @@ use quorate::NodeId;
 use quorate_backup::BackupId;
 
 use crate::stored_data::jump::JumpArgs;
+use crate::stored_data::new_directory;
 
 pub(crate) const BACKUP_HELP: &str = "\
 Examples:
@@ -119,7 +120,7 @@ pub(crate) struct RecoverArgs {
     pub(crate) accept_data_loss: bool,
     /// New or empty directory for the copy of the data [default: the data directory's path with
     /// .before-switch-1 appended]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = new_directory::parser())]
     pub(crate) backup: Option<PathBuf>,
     /// Go on although this program gives stored commands other outcomes; the error names the ID
     #[arg(long, value_name = "ID")]

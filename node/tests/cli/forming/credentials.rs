@@ -114,7 +114,12 @@ fn foreign_certificate_counts_only_on_the_etcd_port_and_until_it_is_revoked() {
         names.into_iter().zip(["other/one/client.pem", "--client for-two", "other/authority.pem"])
     {
         assert_eq!(old(name, ETCD_PUT), 200);
-        machines.ok(&format!("certs revoke {revoked} --authority cluster"));
+        let line = format!(
+            "--connect cluster/client/client.toml certs revoke {revoked} --authority cluster"
+        );
+        // Only the node's settings know this name, so the command cannot rule out a typo.
+        let code = i32::from(revoked.starts_with("--client"));
+        assert_eq!(machines.place.run_bare(&Vec::from_iter(line.split(' '))).code, code);
         assert_eq!(machines.curl(name, 0, ETCD_PUT), 0);
     }
 }

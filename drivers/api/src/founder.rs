@@ -1,13 +1,14 @@
-//! Decides whether a node may found a cluster alone. An empty data directory looks the same at the
-//! first start as after a disk loss.
+//! Decides whether an empty data directory may found a cluster. It looks the same at the first
+//! start as after a disk loss.
 //!
 //! ```text
-//!   init-cluster ---> validator.founding (deadline)
-//!                       '---> validator.founded (id of the only directory that may found)
+//!   init-cluster ---> KEY.founding (the permit: a deadline)
+//!                       '---> KEY.founded (id of the only directory that may found alone)
 //! ```
 //!
-//! Both files are stored next to the key, so they outlive the data directory. Their names must not
-//! change. Several founders exchange their directory ids instead of using these files.
+//! Both files are stored next to a key of the node, so they outlive the data directory. Their names
+//! must not change. Several founders record nothing, because they recognise each other's
+//! directories.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -17,11 +18,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 
-/// How long the permission to found a cluster alone is valid. Files that are deployed later may be
-/// replacing a lost machine, whose cluster other nodes have joined.
-const FOUNDING_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long a permit is valid by default. Files that are deployed later may be replacing a lost
+/// machine, whose cluster other nodes have joined.
+pub const FOUND_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Determines which data directory founds the cluster, if this node is the only genesis validator.
+/// Determines which data directory of a node may found its cluster.
 #[derive(Clone, Debug)]
 pub struct Founder(FounderStore);
 
@@ -31,7 +32,7 @@ enum FounderStore {
     NextToKey(PathBuf),
 }
 
-/// The content of `validator.founding`. The field name must not change.
+/// The content of `KEY.founding`. The field name must not change.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Permission {
@@ -48,21 +49,39 @@ impl Founder {
 
     /// Uses the directory recorded next to the key file. If none is recorded, the first directory
     /// founds the cluster, provided that the permission file allows it.
-    pub(crate) fn beside(key: PathBuf) -> Self {
+    pub const fn beside(key: PathBuf) -> Self {
         Self(FounderStore::NextToKey(key))
     }
 
-    /// Returns whether this new directory founds the cluster. The choice of a directory is final.
-    pub(crate) fn founds_with(&self, directory: &[u8; 16]) -> Result<bool, FoundingError> {
+    /// Returns whether this new directory founds the cluster alone. The choice of a directory is
+    /// final.
+    ///
+    /// # Errors
+    ///
+    /// The files next to the key are unusable.
+    pub fn founds_with(&self, directory: &[u8; 16]) -> Result<bool, FoundingError> {
         match &self.0 {
             FounderStore::Memory(first) => Ok(first.get_or_init(|| *directory) == directory),
             FounderStore::NextToKey(key) => founds(key, directory),
         }
     }
 
+    /// Returns whether a new directory may found the cluster together with others. It may without a
+    /// permit, because a second cluster needs the loss of all their disks.
+    ///
+    /// # Errors
+    ///
+    /// The permit is unusable.
+    pub fn founds_with_others(&self) -> Result<bool, FoundingError> {
+        match &self.0 {
+            FounderStore::Memory(_) => Ok(true),
+            FounderStore::NextToKey(key) => Ok(is_permit_valid(key)?.unwrap_or(true)),
+        }
+    }
+
     /// Explains a refusal of [`founds_with`](Self::founds_with), unless another directory has
     /// founded the cluster.
-    pub(crate) fn missing_permission(&self) -> Option<String> {
+    pub fn missing_permission(&self) -> Option<String> {
         let FounderStore::NextToKey(key) = &self.0 else { return None };
         if key.with_extension("founded").exists() {
             return None;
@@ -77,29 +96,44 @@ impl Founder {
     }
 }
 
-/// Permits the first data directory opened with this key to found a cluster alone, within a day.
+/// Permits the first data directory opened with this key to found a cluster, within a day.
 ///
-/// Call this when creating a cluster with a single validator.
+/// Call this when creating a cluster that begins with one node. Pass the signing key of a
+/// validator, or the TLS key of a Raft node.
 ///
 /// # Errors
 ///
 /// The permission file next to the key cannot be written, or already exists.
 pub fn permit_founding(key_file: &Path) -> io::Result<()> {
-    let until = unix_time() + FOUNDING_TIMEOUT.as_secs();
+    permit_founding_within(key_file, FOUND_WITHIN)
+}
+
+/// Like [`permit_founding`], with another deadline.
+///
+/// # Errors
+///
+/// As [`permit_founding`].
+pub fn permit_founding_within(key_file: &Path, within: Duration) -> io::Result<()> {
+    // The integers of TOML are signed.
+    let until = unix_time().saturating_add(within.as_secs()).min(i64::MAX.unsigned_abs());
     let text = format!(
         "# Until this Unix time, the first data directory opened with the key next to this \
-         file\n# may found the cluster alone.\nuntil = {until}\n"
+         file\n# may found the cluster.\nuntil = {until}\n"
     );
     write_new(&key_file.with_extension("founding"), &text)
 }
 
 /// Why a node cannot find out whether it may found a cluster.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FoundingError {
+#[non_exhaustive]
+pub enum FoundingError {
+    /// A file cannot be read.
     #[error("{0:?} cannot be read: {1}")]
     Unreadable(PathBuf, #[source] io::Error),
+    /// The permit has an invalid content.
     #[error("{0:?} is not a valid `quorate init-cluster` file: {1}")]
-    Malformed(PathBuf, #[source] Box<toml::de::Error>),
+    Malformed(PathBuf, #[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The founding cannot be recorded.
     #[error(
         "{0:?} cannot be written: {1}; this file records the data directory that founded the \
          cluster, so that no other directory founds it again"
@@ -108,19 +142,25 @@ pub(crate) enum FoundingError {
 }
 
 fn founds(key: &Path, directory: &[u8; 16]) -> Result<bool, FoundingError> {
-    let (permission, founded) = (key.with_extension("founding"), key.with_extension("founded"));
+    let founded = key.with_extension("founded");
     let name = format!("{:032x}\n", u128::from_be_bytes(*directory));
     if let Some(noted) = read(&founded)? {
         return Ok(noted == name);
     }
-    let Some(text) = read(&permission)? else { return Ok(false) };
-    let permission: Permission = toml::from_str(&text)
-        .map_err(|error| FoundingError::Malformed(permission, Box::new(error)))?;
-    if permission.until < unix_time() {
+    if is_permit_valid(key)? != Some(true) {
         return Ok(false);
     }
     write_new(&founded, &name).map_err(|error| FoundingError::Unwritable(founded, error))?;
     Ok(true)
+}
+
+/// Returns `None` if there is no permit.
+fn is_permit_valid(key: &Path) -> Result<Option<bool>, FoundingError> {
+    let path = key.with_extension("founding");
+    let Some(text) = read(&path)? else { return Ok(None) };
+    let permission: Permission =
+        toml::from_str(&text).map_err(|error| FoundingError::Malformed(path, Box::new(error)))?;
+    Ok(Some(permission.until >= unix_time()))
 }
 
 fn read(path: &Path) -> Result<Option<String>, FoundingError> {
@@ -169,5 +209,17 @@ mod tests {
         assert!(!founds(3));
         fs::write(key.with_extension("founding"), "until = tomorrow\n").unwrap();
         assert!(matches!(ask(3), Err(FoundingError::Malformed(..))));
+    }
+
+    #[test]
+    fn several_founders_need_no_permit_but_obey_its_deadline() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let key = temp_dir.path().join("node.key");
+        let founds = || Founder::beside(key.clone()).founds_with_others().unwrap();
+        assert!(founds());
+        permit_founding_within(&key, Duration::MAX).unwrap();
+        assert!(founds() && !key.with_extension("founded").exists());
+        fs::write(key.with_extension("founding"), "until = 1700000000\n").unwrap();
+        assert!(!founds());
     }
 }

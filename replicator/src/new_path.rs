@@ -1,0 +1,88 @@
+//! The form that the path of a new directory must have.
+//!
+//! `nas:/backups`, `~/data` and `$DATA` name other places to scp or a shell. Taken as relative
+//! paths, they would silently keep data in the working directory. The prefix `./` permits any name.
+
+use std::path::{Component, Path};
+
+use crate::{ErrorKind, into_error};
+
+/// Why a path is probably not meant as one. It omits the path, which may contain a password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UnusualPath {
+    /// Its first component has this character.
+    #[error(
+        "is no plain relative path, because of the {0:?} in its first part: quorate expands no `~` \
+         or variable, and reaches no HOST:PATH. Use an absolute path, or begin with `./` for a \
+         local directory of that name"
+    )]
+    Relative(char),
+    /// It begins like `s3//bucket`.
+    #[error(
+        "looks like a URL without its `:`; add that, or begin with `./` for a local directory of \
+         that name"
+    )]
+    Url,
+    /// It has a control character.
+    #[error("has the control character {0:?}, perhaps from the end of a line; remove it")]
+    Control(char),
+}
+
+impl UnusualPath {
+    /// Returns what the error means for the caller.
+    pub const fn kind(&self) -> ErrorKind {
+        ErrorKind::Invalid
+    }
+}
+
+into_error!(UnusualPath);
+
+/// Checks a path as the user has written it.
+///
+/// # Errors
+///
+/// The path is probably meant as something else.
+pub fn check(path: &Path) -> Result<(), UnusualPath> {
+    let text = path.to_string_lossy();
+    if let Some(control) = text.chars().find(|it| it.is_control()) {
+        return Err(UnusualPath::Control(control));
+    }
+    let Some(Component::Normal(first)) = path.components().next() else { return Ok(()) };
+    let first = first.to_string_lossy();
+    let start = first.chars().next().filter(|it| !it.is_alphanumeric() && !"._".contains(*it));
+    if let Some(unusual) = start.or_else(|| first.chars().find(|it| ":$\\".contains(*it))) {
+        return Err(UnusualPath::Relative(unusual));
+    }
+    let is_scheme = ["s3", "file"].iter().any(|it| first.eq_ignore_ascii_case(it));
+    if is_scheme && text[first.len()..].starts_with("//") { Err(UnusualPath::Url) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relative_path_must_look_like_one() {
+        for path in
+            ["data", ".q", "_a/b:c", "größe", "2027/$", "./~", "../a:b", "/a:b", "s3/a", "a@b"]
+        {
+            assert_eq!(check(path.as_ref()), Ok(()), "{path}");
+        }
+        for (path, unusual) in [
+            ("ann@nas:/srv", UnusualPath::Relative(':')),
+            ("s3:bucket", UnusualPath::Relative(':')),
+            (r"C:\data", UnusualPath::Relative(':')),
+            (r"\\nas\backups", UnusualPath::Relative('\\')),
+            ("~/data", UnusualPath::Relative('~')),
+            ("${DATA}/a", UnusualPath::Relative('$')),
+            ("data-$NODE", UnusualPath::Relative('$')),
+            ("\"/srv\"", UnusualPath::Relative('"')),
+            (" /srv", UnusualPath::Relative(' ')),
+            ("S3//bucket", UnusualPath::Url),
+            ("/srv/data\r", UnusualPath::Control('\r')),
+        ] {
+            assert_eq!(check(path.as_ref()), Err(unusual), "{path}");
+        }
+    }
+}
