@@ -24,7 +24,7 @@ use crate::disk::damage::scrub::{Scrub, Scrubbing, Sources};
 use crate::disk::databases::open_copy;
 use crate::disk::edits::{Edits, Found, checkpoint_of};
 use crate::disk::files::{self, Files, Purpose};
-use crate::disk::founding;
+use crate::disk::founding::Founding;
 use crate::disk::notes::Notes;
 use crate::disk::room::{Room, Shortages};
 use crate::driver::ConfiguredDriver;
@@ -104,7 +104,7 @@ pub(crate) fn start(
     let mut noted = notes.for_start(config.all_groups())?;
     let mut edits = has_types.then(|| Edits::of(&opened.directory, config)).transpose()?;
     let (mut slots, mut stores, mut found, mut ends) = (vec![], vec![], vec![], vec![]);
-    let mut founding_refusal = None;
+    let mut founding = Founding::new(config, &env, opened.directory.store());
     for ((number, mut stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
         let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
         let mut note = noted.remove(&group).unwrap_or_default();
@@ -127,15 +127,12 @@ pub(crate) fn start(
         if let Some(on_unapplied) = &env.on_unapplied {
             frames_after(covered, &stored.recovered.entries).for_each(|it| on_unapplied(&it));
         }
-        // An added group begins with the members of the first one.
-        let refusal = match group.number() < config.groups {
-            true => founding::refusal(config, &env, opened.directory.store(), &stored)?,
-            false => None,
+        let may_found = match slots.first().filter(|_| group.number() >= config.groups) {
+            None => founding.allows_home(&stored)?,
+            Some(GroupSlot { core, .. }) => founding.allows_added(&stored, core.is_alone()),
         };
-        let members = if refusal.is_some() { Vec::new() } else { env.members.clone() };
-        founding_refusal = founding_refusal.or(refusal);
         let start = Start {
-            members,
+            members: if may_found { env.members.clone() } else { Vec::new() },
             incarnation: opened.directory.store(),
             seed: seed.wrapping_add(number),
             machine,
@@ -172,7 +169,7 @@ pub(crate) fn start(
         forget_former_peers(&**transport, &statuses);
     }
     let shared = Arc::new(Shared::new(Arc::clone(&inbox), statuses, config.groups));
-    shared.status_cache().founding_refusal = founding_refusal;
+    shared.status_cache().founding_refusal = founding.refusal;
     let thread_failed = |error: io::Error| OpenError::Driver {
         driver: driver.name().into(),
         problem: format!("a thread could not be started: {error}"),

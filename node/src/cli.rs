@@ -599,6 +599,7 @@ pub(crate) struct DevArgs {
     pub(crate) nodes: Option<u8>,
     /// Directory for data and certificates
     #[arg(long, value_name = "DIR", default_value = "quorate-dev")]
+    #[arg(value_parser = new_directory::parser())]
     pub(crate) dir: PathBuf,
     /// Port of n1; the other nodes use the following ports [default: any free ports]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]

@@ -10,6 +10,7 @@ use quorate::certificate::{FaultModel, Scheme};
 use quorate_setup::{Address, Cluster};
 
 use crate::nodes::address::{NodeAt, host_name};
+use crate::stored_data::new_directory;
 
 /// The default transport.
 pub(crate) const QUIC: &str = "quic";
@@ -41,7 +42,7 @@ pub(crate) struct InitClusterArgs {
     #[arg(conflicts_with_all = ["cards", "from"], value_parser = humantime::parse_duration)]
     pub(crate) found_within: Duration,
     /// The directory to create; if it exists, it must be empty
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = new_directory::parser())]
     pub(crate) out: PathBuf,
     /// Grow the cluster from the data of a single node, which must be in --nodes, or the first of
     /// --founders; the others join it

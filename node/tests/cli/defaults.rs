@@ -25,9 +25,15 @@ fn ok(place: &TestDir, line: &str) -> String {
 #[test]
 fn lone_founder_that_has_lost_its_data_waits_until_it_is_added_again() {
     let cluster = Cluster::new(1, "raft");
+    for file in [cluster.node_toml(1), cluster.place.path("cluster/cluster.toml")] {
+        let text = fs::read_to_string(&file).unwrap();
+        let groups = text.lines().find(|it| it.starts_with("groups")).unwrap();
+        fs::write(file, text.replace(groups, &format!("{groups}\nadded_groups = 1"))).unwrap();
+    }
     let mut first = cluster.serve(1);
     first.wait_for("is ready");
     cluster.ok(&["kv", "put", "a/b", "old", "1"]);
+    cluster.ok(&["namespace", "move", "a/b", "--to", "g1"]);
     let mut others = Vec::new();
     for (node, address) in (2..).zip(free_addresses(2)) {
         ok(&cluster.place, &format!("init-node n{node}={address} --authority cluster"));
@@ -47,6 +53,16 @@ fn lone_founder_that_has_lost_its_data_waits_until_it_is_added_again() {
     cluster.ok(&["member", "remove", "n1"]);
     cluster.ok(&["member", "add", &format!("n1={}", cluster.addresses[0])]);
     again.wait_for("is ready");
+}
+
+#[test]
+fn start_on_existing_data_uses_up_the_permit() {
+    let cluster = Cluster::new(1, "raft");
+    ok(&cluster.place, "--config cluster/n1/node.toml --driver local kv put a/b k v");
+    ok(&cluster.place, "--config cluster/n1/node.toml driver switch --to raft");
+    cluster.close(cluster.serve_all());
+    fs::remove_dir_all(cluster.place.path("cluster/n1/data")).unwrap();
+    cluster.serve(1).wait_for("another data directory has founded it");
 }
 
 #[test]
@@ -91,6 +107,8 @@ fn path_that_is_meant_for_another_program_creates_nothing() {
             &format!("backup {path}"),
             &format!("--data-dir {path} kv put a/b k v"),
             &format!("driver switch --to raft --backup {path}"),
+            &format!("dev --dir {path}"),
+            &format!("init-cluster --nodes n1=127.0.0.1:1 --out {path}"),
             "--config etc/data.toml kv put a/b k v",
             "--config etc/backup.toml config check",
         ] {
