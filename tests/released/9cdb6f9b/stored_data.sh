@@ -64,7 +64,7 @@ has_version() { field protocol status | sort -n | tail -n 1 | diff <(echo "$1") 
 prints() { q "${@:2}" | diff "$1" - >&2; }
 
 check_keys() {
-    prints keys.ndjson export
+    prints keys.ndjson export --keys-only
     [ "$(q kv get acme/log kept 2>get.log)" = first ]
     prints list.txt kv list acme/log
 }
@@ -90,7 +90,7 @@ check_store() {
 describe_ladder() {
     q lines
     q type effects memo acme/memo
-    q export
+    q export --keys-only
 }
 
 history_id() { QUORATE_NODE_DATA_DIR=${target[1]} "$program" history-id; }
