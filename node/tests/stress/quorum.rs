@@ -300,11 +300,7 @@ fn proofs(cluster: &Cluster) {
     let ended = get("app/ns", "3", "key.proof");
     assert!(ended.code == 2 && ended.err.contains("name a new file with --proof"), "{}", ended.err);
     let ended = cluster.run(&["kv", "get", "app/ns", "3", "--proof", "other.proof"]);
-    assert!(
-        ended.code == 2 && ended.err.contains("--config instead of --connect"),
-        "{}",
-        ended.err
-    );
+    assert!(ended.code == 2 && ended.err.contains("omit --connect"), "{}", ended.err);
 }
 
 /// A history, cut into its records: kind and bytes.
