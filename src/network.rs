@@ -175,8 +175,8 @@ fn check_addresses(
     ))
 }
 
-/// Returns a number that increases with each start. If the clock was set back, peers refuse the
-/// node until they notice that its previous incarnation has ended, which takes one idle timeout.
+/// Returns the number by which peers tell the processes of a node apart. Peers of 0.1.5 also
+/// compare it, so it increases with each start.
 pub(crate) fn incarnation() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)

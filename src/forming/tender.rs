@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
 use quorate_replicator::{Backend, Bytes, GroupStatus, NodeId, PeerState};
-use quorate_transport_network::Introductions;
+use quorate_transport_network::{Introductions, PeerStatus};
 use tokio::time::{Instant, sleep};
 
 use super::settings::{Answers, Settings, introduce};
@@ -77,6 +77,8 @@ struct Observed {
     /// Whether the node has yet to join an added group, which `groups` then lacks.
     lacks_group: bool,
     connected: BTreeSet<NodeId>,
+    /// Whether another process may be running as this node, and must keep the node's address.
+    may_be_copy: bool,
 }
 
 impl Tender {
@@ -206,7 +208,8 @@ impl Tender {
             *member == self.node
                 || answer.is_some_and(|it| it.addresses.get(self.node) == own.address())
         };
-        let (misses, repeats) = match (is_found, own.members.iter().all(knows_address)) {
+        let is_announced = is_found && own.address().is_some();
+        let (misses, repeats) = match (is_announced, own.members.iter().all(knows_address)) {
             (true, true) => (0, 0),
             (true, false) => (0, rounds.repeats.saturating_sub(1)),
             (false, _) => (rounds.misses.saturating_add(1), REPEATS_MAX),
@@ -262,12 +265,16 @@ impl Tender {
         let groups = status.groups.into_iter().enumerate();
         let groups = groups.filter(|(at, it)| *at < home || !it.members.is_empty());
         let groups: Vec<_> = groups.map(|(_, group)| group).collect();
-        let peers = self.network.status().peers.into_iter();
-        let connected = peers.filter(|peer| peer.state == PeerState::Connected);
+        let peers = self.network.status().peers;
+        let connected = peers.iter().filter(|peer| peer.state == PeerState::Connected);
+        let is_untried = |peer: &PeerStatus| peer.state == PeerState::Connecting { reason: None };
+        let has_tried =
+            self.settings.own.is_new || peers.is_empty() || !peers.iter().all(is_untried);
         Some(Observed {
             lacks_group: groups.len() < all,
             groups,
             connected: connected.map(|peer| peer.node).collect(),
+            may_be_copy: !has_tried || peers.iter().any(|peer| peer.is_taken),
         })
     }
 
@@ -276,7 +283,9 @@ impl Tender {
         let dialled = Some(self.state().dialled.clone());
         let own =
             Introduction { node: Some(self.node), dialled, founding, ..self.settings.own.clone() };
-        let own = own.with_state(&observed.groups, observed.connected.clone(), &self.state().book);
+        let mut own =
+            own.with_state(&observed.groups, observed.connected.clone(), &self.state().book);
+        own.addresses.retain(|node| node != self.node || !observed.may_be_copy);
         if self.life.has_ended() {
             // This node no longer serves. It must neither spread its outdated list of members nor
             // claim an address.

@@ -22,7 +22,7 @@ use crate::protocol::{
     CloseCode, Connection, ConnectionError, Endpoint, Pending, Remote, SendStream,
 };
 use crate::serve_clients::{self, ClientGuard};
-use crate::{Clients, Subject, explain, introduce};
+use crate::{Clients, Subject, duplicates, explain, introduce};
 
 /// A TLS handshake in progress.
 type Connecting = Pending<Result<Arc<dyn Connection>, ConnectionError>>;
@@ -246,9 +246,13 @@ fn greet_peer(
     theirs
         .check(node.cluster, id, node.id)
         .map_err(|reason| reject(connection, CloseCode::Greeting, reason))?;
+    if let Some(reason) = duplicates::reason_to_wait(node, peer) {
+        return Err(reject(connection, CloseCode::Superseded, reason));
+    }
+    let from = connection.remote_address();
     let greeted = peer.link(
         connection,
-        |contact| (contact.greeted(node.now(), &theirs), contact.attempt()),
+        |contact, active| (contact.greeted(node.now(), &theirs, from, active), contact.attempt()),
         |(greeted, _)| {
             if let HelloOutcome::Accept(number) = greeted { Some(*number) } else { None }
         },
@@ -264,8 +268,13 @@ fn greet_peer(
             connection.close(CloseCode::Stale, &format!("{id} is already connected"));
             return Err(None);
         }
-        (HelloOutcome::Stale(reason), _) => {
-            return Err(reject(connection, CloseCode::Stale, reason));
+        (HelloOutcome::Taken(active), _) => {
+            let reason = format!(
+                "another process of {id} is connected from {active}; if it has crashed, its \
+                 connection ends within {:?}",
+                node.limits.idle_timeout
+            );
+            return Err(reject(connection, CloseCode::Taken, reason));
         }
     };
     let link = Link {

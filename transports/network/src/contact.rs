@@ -3,8 +3,9 @@
 //! Both nodes dial, so that either finds the other after a restart. Two connections may therefore
 //! open concurrently. These rules make both ends select the same one:
 //!
-//! 1. A hello from a newer incarnation of the peer replaces the connection to an older incarnation,
-//!    never the reverse.
+//! 1. A process never replaces the connection of another process, which may still be running. The
+//!    exception is a hello from the connection's own socket address: only one process can have it,
+//!    so the peer has restarted in place.
 //! 2. Within an incarnation, a hello is accepted if the peer dialled after the active connection
 //!    was established, because the peer must have lost that connection. An earlier hello is stale.
 //! 3. If both nodes dial and there is no connection yet, the dial of the lower node id wins, and
@@ -12,6 +13,7 @@
 //!    lasts for [`CROSSING`], in case that hello never arrives. A dial that is still in its
 //!    handshake gives way: if it began while the peer was down, it retransmits only after a second.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_replicator::NodeId;
@@ -34,6 +36,21 @@ pub(crate) struct Contact {
     linked: Option<Linked>,
     /// The number of connections established so far.
     generation: u64,
+    /// The peer's refusals of this process, if the last dial has ended with one.
+    refused: Option<Wait>,
+}
+
+/// The first and the last refusal of a process that waits for another process of its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Wait {
+    pub(crate) first: Duration,
+    pub(crate) last: Duration,
+}
+
+impl Wait {
+    fn extend(earlier: Option<Self>, now: Duration) -> Self {
+        Self { first: earlier.map_or(now, |earlier| earlier.first), last: now }
+    }
 }
 
 /// The dial in flight.
@@ -51,6 +68,16 @@ struct Linked {
     incarnation: u64,
     /// The number of the peer's last dial when the connection was made.
     attempt: u64,
+    since: Duration,
+    rival: Option<Rival>,
+}
+
+/// The last other process of the peer that has asked for the active connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Rival {
+    incarnation: u64,
+    pub(crate) from: SocketAddr,
+    pub(crate) wait: Wait,
 }
 
 /// The outcome of a hello on an incoming connection.
@@ -63,13 +90,22 @@ pub(crate) enum HelloOutcome {
     /// The dial is no newer than the active connection. This is normal when two nodes dial each
     /// other at startup.
     Late,
-    /// The hello is from an older incarnation than the active connection. Contains the reason.
-    Stale(String),
+    /// Another process of the peer has the active connection, from this address.
+    Taken(SocketAddr),
 }
 
 impl Contact {
     pub(crate) fn new(me: NodeId, peer: NodeId) -> Self {
-        Self { me, peer, attempt: 0, dials: 0, dialling: None, linked: None, generation: 0 }
+        Self {
+            me,
+            peer,
+            attempt: 0,
+            dials: 0,
+            dialling: None,
+            linked: None,
+            generation: 0,
+            refused: None,
+        }
     }
 
     /// Returns the number of this node's last dial.
@@ -110,29 +146,39 @@ impl Contact {
 
     /// Handles the hello that answers a local dial. Returns the connection's generation, or `None`
     /// if another connection won.
-    pub(crate) fn answered(&mut self, attempt: u64, theirs: &Hello) -> Option<u64> {
+    pub(crate) fn answered(&mut self, now: Duration, attempt: u64, theirs: &Hello) -> Option<u64> {
         let current = self.dialling.is_some_and(|dial| dial.attempt == attempt);
         if !current || self.linked.is_some() {
             return None;
         }
-        Some(self.link(theirs))
+        Some(self.link(now, theirs))
     }
 
-    /// Records the end of a dial, successful or not.
-    pub(crate) fn end_dial(&mut self, attempt: u64) {
+    /// Records the end of a dial, and whether the peer has refused it for another process.
+    pub(crate) fn end_dial(&mut self, now: Duration, attempt: u64, is_taken: bool) {
         self.dialling = self.dialling.filter(|dial| dial.attempt != attempt);
+        self.refused = (is_taken && !self.is_linked()).then(|| Wait::extend(self.refused, now));
     }
 
-    /// Handles the hello of an incoming connection.
-    pub(crate) fn greeted(&mut self, now: Duration, theirs: &Hello) -> HelloOutcome {
+    /// Handles the hello of an incoming connection. `active_from` is the present remote address of
+    /// the active connection, which a NAT can change.
+    pub(crate) fn greeted(
+        &mut self,
+        now: Duration,
+        theirs: &Hello,
+        from: SocketAddr,
+        active_from: Option<SocketAddr>,
+    ) -> HelloOutcome {
         let peer = self.peer;
-        if let Some(linked) = self.linked {
-            if theirs.incarnation < linked.incarnation {
-                return HelloOutcome::Stale(format!(
-                    "a newer incarnation of {peer} is connected (incarnation {}, this is {}); is \
-                     it running twice?",
-                    linked.incarnation, theirs.incarnation
-                ));
+        if let Some(linked) = &mut self.linked {
+            if theirs.incarnation != linked.incarnation
+                && let Some(active) = active_from.filter(|active| *active != from)
+            {
+                let incarnation = theirs.incarnation;
+                let earlier = linked.rival.filter(|rival| rival.incarnation == incarnation);
+                let wait = Wait::extend(earlier.map(|rival| rival.wait), now);
+                linked.rival = Some(Rival { incarnation, from, wait });
+                return HelloOutcome::Taken(active);
             }
             if theirs.incarnation == linked.incarnation && theirs.attempt <= linked.attempt {
                 return HelloOutcome::Late;
@@ -144,7 +190,7 @@ impl Contact {
             return HelloOutcome::Crossed;
         }
         self.dialling = None;
-        HelloOutcome::Accept(self.link(theirs))
+        HelloOutcome::Accept(self.link(now, theirs))
     }
 
     /// Records the loss of the connection with this generation.
@@ -162,12 +208,30 @@ impl Contact {
         self.linked.is_some()
     }
 
-    fn link(&mut self, theirs: &Hello) -> u64 {
+    /// Returns when the active connection was established.
+    pub(crate) fn linked_since(&self) -> Option<Duration> {
+        self.linked.map(|linked| linked.since)
+    }
+
+    /// Returns the refusals with which the peer keeps this process waiting.
+    pub(crate) fn refused(&self) -> Option<Wait> {
+        self.refused
+    }
+
+    /// Returns the other process of the peer that this node has refused.
+    pub(crate) fn rival(&self) -> Option<Rival> {
+        self.linked?.rival
+    }
+
+    fn link(&mut self, now: Duration, theirs: &Hello) -> u64 {
         self.generation += 1;
+        self.refused = None;
         self.linked = Some(Linked {
             generation: self.generation,
             incarnation: theirs.incarnation,
             attempt: theirs.attempt,
+            since: now,
+            rival: None,
         });
         self.generation
     }
@@ -175,12 +239,16 @@ impl Contact {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
+
     use quorate_replicator::ClusterId;
 
     use super::*;
     use crate::hello::PROTOCOL;
 
     const NOW: Duration = Duration::from_secs(100);
+    const HOME: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7410);
+    const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7411);
 
     fn hello(from: u64, to: u64, incarnation: u64, attempt: u64) -> Hello {
         Hello {
@@ -203,12 +271,18 @@ mod tests {
         let (of_one, of_two) = (11, 22);
         assert!(one.begin_dial(of_one) && two.begin_dial(of_two));
         assert!(one.begin_hello(NOW, of_one) && two.begin_hello(NOW, of_two));
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, of_two)), HelloOutcome::Crossed);
-        assert_eq!(two.greeted(NOW, &hello(1, 2, 7, of_one)), HelloOutcome::Accept(1));
-        assert_eq!(one.answered(of_one, &hello(2, 1, 5, of_two)), Some(1));
-        assert_eq!(two.answered(of_two, &hello(1, 2, 7, of_one)), None);
+        assert_eq!(
+            one.greeted(NOW, &hello(2, 1, 5, of_two), HOME, Some(HOME)),
+            HelloOutcome::Crossed
+        );
+        assert_eq!(
+            two.greeted(NOW, &hello(1, 2, 7, of_one), HOME, Some(HOME)),
+            HelloOutcome::Accept(1)
+        );
+        assert_eq!(one.answered(NOW, of_one, &hello(2, 1, 5, of_two)), Some(1));
+        assert_eq!(two.answered(NOW, of_two, &hello(1, 2, 7, of_one)), None);
         // The hello of node 2 arrives late: it was sent before the connection was established.
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, of_two)), HelloOutcome::Late);
+        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, of_two), HOME, Some(HOME)), HelloOutcome::Late);
         assert!(one.is_active(1) && two.is_active(1));
     }
 
@@ -217,7 +291,7 @@ mod tests {
         let mut one = contact(1, 2);
         let attempt = 7;
         assert!(one.begin_dial(attempt));
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 1)), HelloOutcome::Accept(1));
+        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 1), HOME, Some(HOME)), HelloOutcome::Accept(1));
         assert!(!one.begin_hello(NOW, attempt));
     }
 
@@ -226,16 +300,19 @@ mod tests {
         let mut one = contact(1, 2);
         let attempt = 7;
         assert!(one.begin_dial(attempt) && one.begin_hello(NOW, attempt));
-        assert_eq!(one.greeted(NOW + CROSSING, &hello(2, 1, 5, 1)), HelloOutcome::Accept(1));
-        assert_eq!(one.answered(attempt, &hello(2, 1, 5, 1)), None);
+        assert_eq!(
+            one.greeted(NOW + CROSSING, &hello(2, 1, 5, 1), HOME, Some(HOME)),
+            HelloOutcome::Accept(1)
+        );
+        assert_eq!(one.answered(NOW, attempt, &hello(2, 1, 5, 1)), None);
         assert!(!one.begin_dial(8));
     }
 
     #[test]
     fn a_peer_that_dials_again_has_lost_its_connection() {
         let mut one = contact(1, 2);
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 1)), HelloOutcome::Accept(1));
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 2)), HelloOutcome::Accept(2));
+        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 1), HOME, Some(HOME)), HelloOutcome::Accept(1));
+        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 2), HOME, Some(HOME)), HelloOutcome::Accept(2));
         assert!(!one.is_active(1) && one.is_active(2));
         // Losing the first connection does not affect the second.
         one.lost(1);
@@ -245,14 +322,20 @@ mod tests {
     }
 
     #[test]
-    fn only_newer_incarnation_replaces_connection() {
+    fn other_process_gets_the_connection_only_in_place_or_after_its_end() {
         let mut one = contact(1, 2);
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 9)), HelloOutcome::Accept(1));
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 6, 1)), HelloOutcome::Accept(2));
-        let HelloOutcome::Stale(reason) = one.greeted(NOW, &hello(2, 1, 5, u64::MAX)) else {
-            panic!("an older incarnation took over");
-        };
-        assert!(reason.contains("running twice"), "{reason}");
-        assert_eq!(one.greeted(NOW, &hello(2, 1, u64::MAX, 1)), HelloOutcome::Accept(3));
+        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 9), HOME, None), HelloOutcome::Accept(1));
+        for incarnation in [4, 6, u64::MAX] {
+            let outcome = one.greeted(NOW, &hello(2, 1, incarnation, 1), ELSEWHERE, Some(HOME));
+            assert_eq!(outcome, HelloOutcome::Taken(HOME));
+        }
+        // A clock that was set back does not delay a restart.
+        assert_eq!(one.greeted(NOW, &hello(2, 1, 4, 1), HOME, Some(HOME)), HelloOutcome::Accept(2));
+        assert_eq!(one.rival(), None);
+        // The same process may return from another address.
+        let outcome = one.greeted(NOW, &hello(2, 1, 4, 2), ELSEWHERE, Some(HOME));
+        assert_eq!(outcome, HelloOutcome::Accept(3));
+        one.lost(3);
+        assert_eq!(one.greeted(NOW, &hello(2, 1, 6, 1), HOME, None), HelloOutcome::Accept(4));
     }
 }

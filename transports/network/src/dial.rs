@@ -6,9 +6,9 @@ use std::time::Duration;
 use quorate_replicator::Backoff;
 use tokio::time::Instant;
 
-use crate::Subject;
 use crate::codec::Kind;
-use crate::explain;
+use crate::contact::Contact;
+use crate::explain::{self, is_closed_with};
 use crate::frame_stream::StreamError;
 use crate::hello::{Hello, greet};
 use crate::link::serve;
@@ -17,6 +17,7 @@ use crate::node::{Node, proved};
 use crate::peer::{ConnectionState, Link, Peer};
 use crate::protocol::{CloseCode, Remote};
 use crate::resolve::fitting;
+use crate::{Subject, duplicates};
 
 /// How long a connection must last to reset the backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
@@ -29,6 +30,10 @@ enum Failure {
     Crossed,
     /// The peer also dialled, and its connection is already active.
     Overtaken,
+    /// The peer is connected to another process of this node.
+    Taken(String),
+    /// The peer has accepted, but a third node is connected to another process of this node.
+    TakenElsewhere(String),
 }
 
 /// Dials `peer` whenever it is disconnected, until it is removed.
@@ -46,17 +51,24 @@ pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
                 Ok(())
             }
         };
+        let mut pause_max = Duration::MAX;
         match ended {
             Ok(()) if began.elapsed() >= BACKOFF_RESET_AFTER => backoff.reset(),
             Err(Failure::Because(reason)) => {
                 peer.failed(reason);
                 node.changed();
             }
+            Err(Failure::Taken(reason) | Failure::TakenElsewhere(reason)) => {
+                // If the other process has crashed, this one should follow it soon.
+                pause_max = node.limits.keep_alive / 4;
+                peer.refused(reason);
+                node.changed();
+            }
             Err(Failure::Crossed) => backoff.reset(),
             Ok(()) | Err(Failure::Overtaken) => {}
         }
         // An address change ends the pause early.
-        let pause = backoff.jittered(fastrand::f64());
+        let pause = backoff.jittered(fastrand::f64()).min(pause_max);
         let _ = tokio::time::timeout(pause, peer.moved.notified()).await;
     }
 }
@@ -70,7 +82,11 @@ async fn dial_and_serve(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Res
         }
         () = overtaken(peer) => Err(Failure::Overtaken),
     };
-    peer.contact(|contact| contact.end_dial(attempt));
+    let is_taken = matches!(dialled, Err(Failure::Taken(_)));
+    peer.contact(|contact| contact.end_dial(node.now(), attempt, is_taken));
+    if is_taken {
+        duplicates::close_new_connections(node, peer);
+    }
     serve(node, peer, dialled?).await;
     Ok(())
 }
@@ -126,7 +142,10 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
         return Err(because(reason));
     }
     let failed = |error: StreamError| match error {
-        StreamError::Lost(error) if explain::is_crossed(&error) => Failure::Crossed,
+        StreamError::Lost(error) if is_closed_with(&error, CloseCode::Crossed) => Failure::Crossed,
+        StreamError::Lost(error) if is_closed_with(&error, CloseCode::Taken) => {
+            Failure::Taken(explain::lost(&who, &error))
+        }
         StreamError::Lost(error) => because(explain::lost(&who, &error)),
         other => {
             let reason = format!("{who} sent no valid hello: {other}");
@@ -148,9 +167,12 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
         connection.close(CloseCode::Greeting, &reason);
         return Err(because(reason));
     }
-    let generation = peer
-        .link(&connection, |contact| contact.answered(attempt, &theirs), |number| *number)
-        .ok_or_else(give_way)?;
+    if let Some(reason) = duplicates::reason_to_wait(node, peer) {
+        connection.close(CloseCode::Superseded, &reason);
+        return Err(Failure::TakenElsewhere(reason));
+    }
+    let answered = |contact: &mut Contact, _| contact.answered(node.now(), attempt, &theirs);
+    let generation = peer.link(&connection, answered, |number| *number).ok_or_else(give_way)?;
     connection.admit(Remote::Peer, &node.limits);
     Ok(Arc::new(Link {
         connection,

@@ -13,10 +13,9 @@ impl fmt::Display for ConnectionError {
     }
 }
 
-/// Returns whether the remote end closed because both ends dialled. This is not a failure, and
-/// needs no backoff.
-pub(crate) fn is_crossed(error: &ConnectionError) -> bool {
-    matches!(error, ConnectionError::Closed { code, .. } if *code == CloseCode::Crossed as u64)
+/// Returns whether the remote end has closed the connection with the code `cause`.
+pub(crate) fn is_closed_with(error: &ConnectionError, cause: CloseCode) -> bool {
+    matches!(error, ConnectionError::Closed { code, .. } if *code == cause as u64)
 }
 
 /// Returns whether the remote end cancelled its dial without an error, because it has another

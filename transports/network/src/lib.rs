@@ -14,7 +14,8 @@
 //! 1. Every sender is an authenticated node of this cluster and a current peer. Authentication
 //!    cannot be disabled.
 //! 2. A peer counts as connected after the hello exchange. The TLS handshake alone is not enough.
-//! 3. If two nodes have two connections, both nodes keep the same one.
+//! 3. If two nodes have two connections, both nodes keep the same one. A process never replaces
+//!    the live connection of another process.
 //! 4. Every buffer and queue is bounded; [`Limits`] lists the bounds.
 //! 5. An unread stream blocks no other.
 //! 6. A client is not a peer. A [`NetworkClient`] dials nodes, and opens [`Lane`]s to the handler
@@ -38,6 +39,7 @@ mod config;
 mod contact;
 mod credential_error;
 mod dial;
+mod duplicates;
 mod error;
 mod explain;
 mod files;

@@ -47,6 +47,8 @@ pub(crate) struct Node {
     closed: watch::Sender<bool>,
     /// A copy of `closed` that is cheap to check for each message.
     is_closed: AtomicBool,
+    /// Whether one peer's word suffices to keep this process from the others.
+    trusts_peers: AtomicBool,
     /// Set when all tasks of this node have stopped.
     ended: watch::Sender<bool>,
     /// The number of connections being served. Each owns tasks that end with it.
@@ -97,6 +99,7 @@ impl Node {
             peers: RwLock::default(),
             closed: watch::Sender::new(false),
             is_closed: AtomicBool::new(false),
+            trusts_peers: AtomicBool::new(false),
             ended: watch::Sender::new(false),
             links: watch::Sender::new(0),
             changed: Notify::new(),
@@ -333,6 +336,14 @@ impl Node {
 
     pub(crate) fn transfers(&self) -> MutexGuard<'_, Vec<Arc<Progress>>> {
         self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn trust_peers(&self) {
+        self.trusts_peers.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn trusts_peers(&self) -> bool {
+        self.trusts_peers.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -1,7 +1,8 @@
 //! The local state for one peer.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use quorate_replicator::{Channel, NodeId, PeerState};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -165,16 +166,17 @@ impl Peer {
     }
 
     /// Like [`contact`](Self::contact), but if `number` finds a generation in the result, activates
-    /// `connection` and closes the previous one.
+    /// `connection` and closes the previous one. `ask` also gets the remote address of the latter.
     pub(crate) fn link<T>(
         &self,
         connection: &Arc<dyn Connection>,
-        ask: impl FnOnce(&mut Contact) -> T,
+        ask: impl FnOnce(&mut Contact, Option<SocketAddr>) -> T,
         number: impl FnOnce(&T) -> Option<u64>,
     ) -> T {
         let (answer, before) = {
             let mut state = self.state();
-            let answer = ask(&mut state.contact);
+            let active_from = state.connection.as_ref().map(|active| active.remote_address());
+            let answer = ask(&mut state.contact, active_from);
             let linked = number(&answer).is_some();
             let before =
                 if linked { state.connection.replace(Arc::clone(connection)) } else { None };
@@ -196,10 +198,29 @@ impl Peer {
         is_active
     }
 
-    /// Records a failed dial.
+    /// Closes the active connection if it was established at `since` or later.
+    pub(crate) fn close_if_newer(&self, since: Duration, code: CloseCode, reason: &str) {
+        let connection = {
+            let state = self.state();
+            state.connection.clone().filter(|_| state.contact.linked_since() >= Some(since))
+        };
+        if let Some(connection) = connection {
+            connection.close(code, reason);
+        }
+    }
+
+    /// Records a failed dial, and selects the next address.
     pub(crate) fn failed(&self, reason: String) {
-        let mut state = self.state();
-        state.failed = state.failed.wrapping_add(1);
+        {
+            let mut state = self.state();
+            state.failed = state.failed.wrapping_add(1);
+        }
+        self.refused(reason);
+    }
+
+    /// Records a dial that has reached the peer, but has led to no connection.
+    pub(crate) fn refused(&self, reason: String) {
+        let state = self.state();
         // Do not overwrite the state of a connection that was established in the meantime.
         if !state.contact.is_linked() && !self.is_removed() {
             self.queues.iter().for_each(Queue::expire);
@@ -230,11 +251,14 @@ impl Peer {
         let counters = self.queues.iter().map(Queue::counters);
         let (sent, lost) =
             counters.fold((0, 0), |(sent, lost), more| (sent + more.0, lost + more.1));
-        let (dials, connections) = self.contact(|contact| (contact.dials(), contact.connections()));
+        let (dials, connections, is_taken) = self.contact(|contact| {
+            (contact.dials(), contact.connections(), contact.refused().is_some())
+        });
         PeerStatus {
             node: self.id,
             address: self.address(),
             state: self.peer_state(),
+            is_taken,
             incarnation: link.as_ref().map(|link| link.incarnation),
             certificate_not_after: link.as_ref().map(|link| link.not_after),
             round_trip: link.as_ref().map(|link| link.connection.rtt()),

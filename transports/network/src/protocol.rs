@@ -177,6 +177,8 @@ pub enum CloseCode {
     Distrusted = 8,
     /// The node has reached its client limit.
     Full = 9,
+    /// The node is connected to another process with the dialler's identity.
+    Taken = 10,
 }
 
 /// Why a connection has ended, or could not be established. Its texts may be the remote end's.

@@ -32,6 +32,8 @@ pub struct NetworkStatus {
     pub listens_on: SocketAddr,
     /// The peers in the order of their ids.
     pub peers: Vec<PeerStatus>,
+    /// Describes a node that runs in two processes at once: this node, or a peer.
+    pub duplicate: Option<String>,
     /// The connected clients, oldest connection first.
     pub clients: Vec<ClientStatus>,
     /// The bulk transfers in flight.
@@ -56,6 +58,8 @@ pub struct PeerStatus {
     pub address: String,
     /// Whether the peer is connected, or why not.
     pub state: PeerState,
+    /// Whether the peer refuses this process, because it is connected to another one of this node.
+    pub is_taken: bool,
     /// The peer's incarnation, if connected.
     pub incarnation: Option<u64>,
     /// When the TLS certificate that the peer presented expires, if connected.

@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::protocol::{Protocol, TaskSet};
 use crate::{
     Clients, CredentialError, Identity, Introductions, NetworkConfig, NetworkError, NetworkStatus,
-    bulk_send, introduce, resolve, tasks,
+    bulk_send, duplicates, introduce, resolve, tasks,
 };
 
 /// The transport of a node over the protocol `P`. Dropping it starts to close it.
@@ -72,7 +72,7 @@ impl Files {
 impl<P: Protocol + Default> NetworkTransport<P> {
     /// Opens the transport of `node` with the identity in the configured files.
     ///
-    /// `incarnation` must be greater than at any earlier start of this node.
+    /// `incarnation` identifies this process. It must be greater than at any earlier start.
     ///
     /// # Errors
     ///
@@ -184,6 +184,12 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         let mut configured = self.configured();
         self.node.remove_peer(id);
         configured.remove(&id);
+    }
+
+    /// Declares that no peer lies. While one peer is connected to another process of this node,
+    /// this process then makes no new connection to the other peers either.
+    pub fn trust_peers(&self) {
+        self.node.trust_peers();
     }
 
     /// Starts serving clients: `clients` handles each lane that a client opens.
@@ -328,6 +334,7 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
             expiry: identity.expiry(),
             listens_on: node.listens_on,
             peers: node.peers().values().map(|peer| peer.status()).collect(),
+            duplicate: duplicates::describe(node),
             clients: node.connected_clients().status(),
             transfers,
             refusals,

@@ -6,6 +6,7 @@ mod protocol;
 mod attacks;
 mod cluster;
 mod conformance;
+mod duplicates;
 mod links;
 mod outages;
 mod shared;

@@ -71,19 +71,12 @@ async fn a21_extreme_hello_values_do_not_lock_out_the_member() {
     let honest = Honest::open(limits());
     let credentials = honest.credentials(BAD);
     let mut lines = Vec::new();
-    for (incarnation, attempt) in [
-        (0, 0),
-        (0, u64::MAX),
-        (1, 0),
-        (u64::MAX - 1, u64::MAX),
-        (u64::MAX, 0),
-        (u64::MAX, u64::MAX),
-    ] {
+    for attempt in [0, u64::MAX] {
         let line = dial(honest.at(), tls_client(Some(&credentials))).await.unwrap();
-        let hello = Hello { incarnation, attempt, ..honest.hello() };
+        let hello = Hello { incarnation: u64::MAX, attempt, ..honest.hello() };
         let (_, mut recv) = line.write_bi(&hello.frame()).await.unwrap();
         let reply = recv.read_to_end(1 << 10).await.unwrap();
-        assert_eq!(reply.len(), 60, "a newer greeting counts: {hello:?}");
+        assert_eq!(reply.len(), 60, "a later dial counts: {hello:?}");
         lines.push(line);
     }
     for (incarnation, attempt) in [(0, 1), (u64::MAX, u64::MAX), (u64::MAX - 1, u64::MAX)] {
@@ -93,7 +86,7 @@ async fn a21_extreme_hello_values_do_not_lock_out_the_member() {
         let end = line.end().await;
         println!("A21 {hello:?}: {end}");
     }
-    honest.explains("A21", "a newer incarnation of n2 is connected").await;
+    honest.explains("A21", "another process of n2 is connected").await;
     // The node forgets the extreme values with the connection, so the member can reconnect.
     lines.clear();
     until("the end is noticed", || state(&honest.node, BAD) != Some(PeerState::Connected)).await;

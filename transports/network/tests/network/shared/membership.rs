@@ -108,23 +108,24 @@ async fn crashed_node_resets_old_connections_after_restart() {
     close(&[one, again]).await;
 }
 
-test_on_protocols!(a_node_that_runs_twice_is_noticed);
-async fn a_node_that_runs_twice_is_noticed() {
+test_on_protocols!(second_process_of_a_node_waits_until_the_first_has_stopped);
+async fn second_process_of_a_node_waits_until_the_first_has_stopped() {
     let cluster = Cluster::new(limits());
-    let one = cluster.node(1, 1);
-    let incarnations = [cluster.node(2, 5), cluster.node(2, 6)];
-    one.add_peer(TWO, incarnations[1].local_addr().to_string());
-    let _one = Receiver::at(&one);
-    let _newer = Receiver::at(&incarnations[1]);
-    incarnations[1].add_peer(NodeId::new(1), one.local_addr().to_string());
-    connected(&one, &incarnations[1]).await;
-    incarnations[0].add_peer(NodeId::new(1), one.local_addr().to_string());
-    let _older = Receiver::at(&incarnations[0]);
-    explained(&incarnations[0], 1, "is it running twice?").await;
-    refused(&one, "a newer incarnation of n2 is connected (incarnation 6, this is 5)").await;
-    assert_eq!(one.status().peers[0].incarnation, Some(6));
-    close(&[one]).await;
-    close(&incarnations).await;
+    let (one, first, second) = (cluster.node(1, 1), cluster.node(2, 5), cluster.node(2, 6));
+    one.add_peer(TWO, first.local_addr().to_string());
+    first.add_peer(NodeId::new(1), one.local_addr().to_string());
+    let _receivers = (Receiver::at(&one), Receiver::at(&first));
+    connected(&one, &first).await;
+    second.add_peer(NodeId::new(1), one.local_addr().to_string());
+    let _second = Receiver::at(&second);
+    explained(&second, 1, "another process of n2 is connected from 127.0.0.1:").await;
+    let reports = |node: &TestedTransport| node.status().duplicate.is_some();
+    until("both ends report the copy", || reports(&one) && reports(&second)).await;
+    assert_eq!(one.status().peers[0].incarnation, Some(5));
+    first.close().await;
+    connected(&one, &second).await;
+    assert!(!reports(&one) && !reports(&second));
+    close(&[one, second]).await;
 }
 
 /// Blocks its thread on the first message, until the second arrives or a timeout elapses.
@@ -160,12 +161,13 @@ async fn a_new_connection_delivers_after_the_old_one_has_ended() {
     let (two, incarnations) = (cluster.node(2, 1), [cluster.node(1, 1), cluster.node(1, 2)]);
     let (came, second) = mpsc::channel();
     let overlapped = watch::Sender::new(None);
-    two.receive(Arc::new(Holding {
+    let holding = Arc::new(Holding {
         second: Mutex::new(second),
         came,
         overlapped: overlapped.clone(),
         messages: AtomicU64::new(0),
-    }));
+    });
+    two.receive(Arc::clone(&holding) as _);
     two.add_peer(NodeId::new(1), incarnations[0].local_addr().to_string());
     let mut receivers = Vec::new();
     for instance in &incarnations {
@@ -177,7 +179,9 @@ async fn a_new_connection_delivers_after_the_old_one_has_ended() {
         .await;
         instance.send(TWO, Channel::Control, hello()).unwrap();
         if instance.status().incarnation == 1 {
-            until("the first message is sent", || instance.status().peers[0].sent == 1).await;
+            until("the first message arrives", || holding.messages.load(Ordering::SeqCst) == 1)
+                .await;
+            instance.close().await;
         }
     }
     let mut told = overlapped.subscribe();
