@@ -16,7 +16,7 @@ use std::fmt;
 
 use crate::body::calls_of;
 use crate::call_frame::{CallFrame, CallHead};
-use crate::codec::{Writer, hash};
+use crate::codec::{Malformed, Writer, hash};
 use crate::genesis::{ChainId, Genesis};
 use crate::key::{PublicKey, Signature, SigningError, SigningKey};
 use crate::scheme::Scheme;
@@ -204,6 +204,20 @@ impl CallKey {
     pub fn of(genesis: &Genesis, key: SigningKey) -> Self {
         let session = session_of(key.public());
         Self { genesis: genesis.clone(), key, session }
+    }
+
+    /// Returns the private key, as [`SigningKey::to_bytes`] does.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.key.to_bytes()
+    }
+
+    /// Returns the key with these [bytes](Self::to_bytes), for the same cluster as this key.
+    ///
+    /// # Errors
+    ///
+    /// The bytes are no key.
+    pub fn with_bytes(&self, bytes: &[u8]) -> Result<Self, Malformed> {
+        Ok(Self::of(&self.genesis, SigningKey::from_bytes(bytes)?))
     }
 
     /// Returns the session id derived from this key.

@@ -45,8 +45,8 @@ pub struct ClientConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub genesis_file: Option<PathBuf>,
     /// Whether the client accepts the result of a write or a read only if validators with more than
-    /// a third of the voting power return the same result. This needs `genesis_file`, `groups`, and
-    /// all validators in `nodes`.
+    /// a third of the voting power return the same result. This needs `genesis_file` and `groups`.
+    /// The client also dials the validators that `nodes` lacks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub confirm_answers: bool,
     /// The key with which this client proves its name to validators, as written by `quorate access

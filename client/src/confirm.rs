@@ -11,6 +11,7 @@
 //!    node could fail a call that the others would serve.
 //! 3. Without an agreement, the outcome of a write is unknown, and a read is unavailable.
 
+mod contacts;
 mod estimates;
 mod proposals;
 mod reads;

@@ -10,7 +10,7 @@ use crate::link::Link;
 /// Clones share what they learn.
 #[derive(Clone, Debug)]
 pub(crate) struct KnownNodes {
-    /// Addresses of unknown nodes. A client without any learns nothing.
+    /// Addresses of unknown nodes. A client without any learns no list of members.
     pub(crate) seeds: Arc<[String]>,
     nodes: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
@@ -26,6 +26,11 @@ impl KnownNodes {
 
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         self.lock().get(&node).cloned()
+    }
+
+    /// Takes the address at which `link` has reached its node.
+    pub(crate) fn add(&self, link: &Link) {
+        self.lock().insert(link.node, link.address.clone());
     }
 
     /// Takes the members that the node of `link` reports. A node that is no member reports none.

@@ -181,9 +181,19 @@ impl Links {
 
     /// Opens an additional link, which also stays while its node has no quorum.
     pub(crate) async fn open_lasting(&self, node: NodeId) -> Result<Arc<Link>, String> {
-        // Listeners get events only from the main link.
-        let events = broadcast::Sender::new(1);
-        Dialler { events, ..self.dialler.clone() }.one(node).await
+        self.without_events().one(node).await
+    }
+
+    /// Like `open_lasting`, at another address. If that works, all later links use it.
+    pub(crate) async fn open_at(&self, node: NodeId, address: &str) -> Result<Arc<Link>, String> {
+        let link = self.without_events().open(Some(node), address.into()).await?;
+        self.dialler.nodes.add(&link);
+        Ok(link)
+    }
+
+    /// Listeners get events only from the main link.
+    fn without_events(&self) -> Dialler {
+        Dialler { events: broadcast::Sender::new(1), ..self.dialler.clone() }
     }
 
     /// Waits up to `within` for calls to move to another node. Returns whether they did.

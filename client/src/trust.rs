@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -81,21 +81,7 @@ impl Trust {
             return Ok(None);
         }
         let key = CallKey::generate(&self.genesis).map_err(io::Error::other)?;
-        let session = SessionId::new(key.session());
-        let sign = move |group: GroupId, frames: &[&Frame]| {
-            let calls = frames.iter().map(|frame| call_frame(frame));
-            let signature = key.sign(group.number(), calls).map_err(io::Error::other)?;
-            Ok(CallSignature {
-                frames: u32::try_from(frames.len()).map_err(io::Error::other)?,
-                key: Bytes::copy_from_slice(key.public().as_bytes()),
-                signature: Bytes::copy_from_slice(signature.as_bytes()),
-            })
-        };
-        let signer = Signer::new(session, groups, sign);
-        match &self.principal_key {
-            Some(key) => key.attach(signer).map(Some),
-            None => Ok(Some(signer)),
-        }
+        signer(key, self.principal_key.clone(), groups).map(Some)
     }
 
     fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, Validators>> {
@@ -106,6 +92,13 @@ impl Trust {
     fn of<T>(&self, group: GroupId, look: impl FnOnce(&mut Validators) -> T) -> T {
         let mut groups = self.groups();
         look(groups.entry(group).or_insert_with(|| Validators::new(&self.genesis, group)))
+    }
+
+    /// Returns the newest validators of `group`.
+    pub(crate) fn validators(&self, group: GroupId) -> Vec<NodeId> {
+        self.of(group, |Validators { history, .. }| {
+            history.at(u64::MAX).validators().iter().map(|it| NodeId::new(it.node)).collect()
+        })
     }
 
     /// Returns whether an honest validator of `group` must be among `nodes`.
@@ -293,6 +286,27 @@ impl Validators {
         let (group, changes) = (next.history.group(), next.changes.iter().map(decided));
         next.proof = DecidedFrame::encode_validators(genesis, group, changes).into();
         Ok(next)
+    }
+}
+
+fn signer(key: CallKey, principal_key: Option<PrincipalKey>, groups: u32) -> io::Result<Signer> {
+    let (session, key) = (SessionId::new(key.session()), Arc::new(key));
+    let (bytes, model, principal) = (key.to_bytes(), Arc::clone(&key), principal_key.clone());
+    let sign = move |group: GroupId, frames: &[&Frame]| {
+        let calls = frames.iter().map(|frame| call_frame(frame));
+        let signature = key.sign(group.number(), calls).map_err(io::Error::other)?;
+        Ok(CallSignature {
+            frames: u32::try_from(frames.len()).map_err(io::Error::other)?,
+            key: Bytes::copy_from_slice(key.public().as_bytes()),
+            signature: Bytes::copy_from_slice(signature.as_bytes()),
+        })
+    };
+    let plain = Signer::new(session, groups, sign).resumable(bytes, move |bytes| {
+        signer(model.with_bytes(bytes).map_err(io::Error::other)?, principal.clone(), groups)
+    });
+    match principal_key {
+        Some(key) => key.attach(plain),
+        None => Ok(plain),
     }
 }
 

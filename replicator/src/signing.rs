@@ -22,12 +22,17 @@ type Sign = dyn Fn(GroupId, &[&Frame]) -> io::Result<CallSignature> + Send + Syn
 /// Rewrites the payload of a mutation.
 type Rewrite = dyn Fn(&[u8]) -> Bytes + Send + Sync;
 
-/// The signing key of one session. It is never stored, so a restarted proposer has a new session.
+/// Creates the signer that has a stored key.
+type Resume = dyn Fn(&[u8]) -> io::Result<Signer> + Send + Sync;
+
+/// The signing key of one session. A restarted proposer has a new session, unless it has stored the
+/// [key](Self::key).
 pub struct Signer {
     session: SessionId,
     groups: u32,
     sign: Box<Sign>,
     rewrite: Option<Box<Rewrite>>,
+    resumable: Option<(Vec<u8>, Box<Resume>)>,
 }
 
 impl Signer {
@@ -39,7 +44,7 @@ impl Signer {
         groups: u32,
         sign: impl Fn(GroupId, &[&Frame]) -> io::Result<CallSignature> + Send + Sync + 'static,
     ) -> Self {
-        Self { session, groups, sign: Box::new(sign), rewrite: None }
+        Self { session, groups, sign: Box::new(sign), rewrite: None, resumable: None }
     }
 
     /// Makes the signer rewrite the payload of each mutation before it signs it.
@@ -48,6 +53,32 @@ impl Signer {
     #[must_use]
     pub fn with_payloads(self, rewrite: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) -> Self {
         Self { rewrite: Some(Box::new(rewrite)), ..self }
+    }
+
+    /// Lets a proposer store the private `key`. `resume` creates the signer that has such a key.
+    #[must_use]
+    pub fn resumable(
+        self,
+        key: Vec<u8>,
+        resume: impl Fn(&[u8]) -> io::Result<Self> + Send + Sync + 'static,
+    ) -> Self {
+        Self { resumable: Some((key, Box::new(resume))), ..self }
+    }
+
+    /// Returns the private key, if the driver can resume a session from it. Keep it secret.
+    pub fn key(&self) -> Option<&[u8]> {
+        self.resumable.as_ref().map(|(key, _)| &**key)
+    }
+
+    /// Returns the signer of an earlier session of this proposer, from that session's
+    /// [key](Self::key).
+    ///
+    /// # Errors
+    ///
+    /// The key is invalid, or the driver cannot resume a session.
+    pub fn resume(&self, key: &[u8]) -> io::Result<Self> {
+        let (_, resume) = self.resumable.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        resume(key)
     }
 
     /// Returns the session id derived from the key.

@@ -4,15 +4,19 @@
 //! longer has the reply if that was long, so honest nodes give at most two different answers: with
 //! and without the reply. They have more than two thirds of the power, so one of the two is always
 //! confirmed.
+//!
+//! A refusal can depend on the state, so one node may take a frame that the others refuse. A
+//! refusal therefore counts only while every node that has got the frame has refused it.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use quorate_replicator::frozen_text::FrozenText;
 use quorate_replicator::{Backoff, Decision, Frame, FrameRole, NodeId, Proof, ProposeError};
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::validators::{RETRY_PAUSE, Validators};
 use crate::call::Unanswered;
@@ -65,11 +69,22 @@ impl Validators {
         request: &Request,
         deadline: Instant,
     ) -> Result<Vec<Report>, ProposeError> {
-        let ask = |node, pause| self.ask(node, request, (pause, deadline));
-        let mut asked =
-            FuturesUnordered::from_iter(self.listed.iter().map(|node| ask(*node, Duration::ZERO)));
+        // The nodes that may have taken the frames.
+        let holders = Mutex::new(BTreeSet::new());
+        let holders = || holders.lock().unwrap_or_else(PoisonError::into_inner);
+        let ask = |node, pause| {
+            self.ask_noting(node, request, (pause, deadline), move || _ = holders().insert(node))
+        };
+        let mut asked = FuturesUnordered::from_iter(
+            self.nodes().into_iter().map(|node| ask(node, Duration::ZERO)),
+        );
         let (frames, mut reports, mut errors) =
             (request.proven_frames(), Vec::new(), BTreeMap::new());
+        let is_final = |error: &ProposeError| {
+            !matches!(error, ProposeError::Invalid { .. }) || holders().is_empty()
+        };
+        // Later retries would leave their answers no time.
+        let last_retry = deadline - deadline.saturating_duration_since(Instant::now()) / 4;
         let mut pauses = BTreeMap::new();
         while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
             let (body, link) = match answer {
@@ -78,6 +93,7 @@ impl Validators {
                 Err(_) => continue,
             };
             errors.remove(&link.node);
+            holders().remove(&link.node);
             match protocol::decode::<Result<T, ProposeError>>(&body) {
                 Ok(Ok(mut decided)) => {
                     let decisions = decided.decisions();
@@ -89,8 +105,10 @@ impl Validators {
                     }
                 }
                 Ok(Err(error)) => {
-                    errors.insert(link.node, error.clone());
-                    if let Some(error) = self.final_error(error, &errors, frames) {
+                    holders().extend(error.may_commit().then_some(link.node));
+                    errors.insert(link.node, error);
+                    let error = self.final_error(&errors, frames).filter(is_final);
+                    if let Some(error) = error.filter(|error| !may_pass(error)) {
                         // The session may have ended between two copies of a frame.
                         return if self.proves_any(frames, &reports).await {
                             Ok(reports)
@@ -98,12 +116,21 @@ impl Validators {
                             Err(error)
                         };
                     }
-                    asked.push(ask(link.node, pauses.entry(link.node).or_insert(RETRIES).pause()));
+                    let pause = pauses.entry(link.node).or_insert(RETRIES).pause();
+                    if Instant::now() + pause < last_retry {
+                        asked.push(ask(link.node, pause));
+                    }
                 }
                 Err(malformed) => {
                     tracing::warn!(node = %link.node, "cannot decode the answer: {malformed}")
                 }
             }
+        }
+        if let Some(error) = self.final_error(&errors, frames).filter(is_final)
+            && !self.proves_any(frames, &reports).await
+        {
+            sleep_until(deadline).await;
+            return Err(error);
         }
         for (node, error) in errors {
             tracing::warn!(%node, error = ?error.to_string(), "a write is not confirmed");
@@ -120,29 +147,30 @@ impl Validators {
         })
     }
 
-    /// Returns the error with which to end the call, if `error` is final and enough nodes report
-    /// it. An overload is never final, because another node may still propose the frames.
+    /// Returns the error with which to end the call, if enough nodes report one that is final. An
+    /// overload is never final, because another node may still propose the frames.
     fn final_error(
         &self,
-        error: ProposeError,
         errors: &BTreeMap<NodeId, ProposeError>,
         frames: &[Frame],
     ) -> Option<ProposeError> {
-        let agreeing = || errors.iter().filter(|it| *it.1 == error).map(|it| *it.0);
         let is_close = matches!(frames, [only] if only.role() == FrameRole::CloseSession);
-        match &error {
-            ProposeError::SessionEnded if is_close && self.include_honest(agreeing()) => {
-                Some(error)
+        errors.values().find_map(|error| {
+            let agreeing = || errors.iter().filter(|it| it.1 == error).map(|it| *it.0);
+            match error {
+                ProposeError::SessionEnded if is_close && self.include_honest(agreeing()) => {
+                    Some(error.clone())
+                }
+                _ if !self.is_quorum(agreeing()) => None,
+                ProposeError::SessionEnded
+                | ProposeError::TooLarge { .. }
+                | ProposeError::Invalid { .. } => Some(error.clone()),
+                ProposeError::Faulted { cause, .. } => {
+                    Some(ProposeError::Faulted { cause: cause.clone(), submitted: true })
+                }
+                _ => None,
             }
-            _ if !self.is_quorum(agreeing()) => None,
-            ProposeError::SessionEnded
-            | ProposeError::TooLarge { .. }
-            | ProposeError::Invalid { .. } => Some(error),
-            ProposeError::Faulted { cause, .. } => {
-                Some(ProposeError::Faulted { cause: cause.clone(), submitted: true })
-            }
-            _ => None,
-        }
+        })
     }
 
     /// Returns whether some node proves that one of the mutations was decided.
@@ -180,4 +208,12 @@ impl Validators {
             }
         }
     }
+}
+
+/// Returns whether callers wait for this refusal to pass. They would repeat the command under a new
+/// id, while a lying node could still propose the old one. The call therefore keeps trying itself,
+/// and returns the refusal only at its deadline.
+fn may_pass(error: &ProposeError) -> bool {
+    let ProposeError::Invalid { reason } = error else { return false };
+    FrozenText::parse(reason) == Some(FrozenText::NotActive)
 }

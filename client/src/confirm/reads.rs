@@ -66,7 +66,7 @@ impl Validators {
     ) -> Result<T, E> {
         let ask = |node, sampling, pause| self.sample(node, request, sampling, (pause, deadline));
         let mut asked = FuturesUnordered::from_iter(
-            self.listed.iter().map(|node| ask(*node, None, Duration::ZERO)),
+            self.nodes().into_iter().map(|node| ask(node, None, Duration::ZERO)),
         );
         let (mut heard, mut idle) = (BTreeMap::<NodeId, Answers>::new(), Vec::new());
         let (mut values, mut errors) = (BTreeMap::<_, T>::new(), BTreeMap::<_, E>::new());
@@ -108,7 +108,7 @@ impl Validators {
         if values.is_empty() {
             return Err(ReadError::Timeout.into());
         }
-        let others = names(self.listed.iter().copied().filter(|node| !values.contains_key(node)));
+        let others = names(self.nodes().into_iter().filter(|node| !values.contains_key(node)));
         let problem =
             format!("too few agree among {}; no answer from {others}", names(values.into_keys()));
         Err(ReadError::Unconfirmed { problem }.into())
@@ -137,9 +137,9 @@ impl Validators {
 
     /// Waits until an honest validator has ended a long poll, whose answer is then worth a read.
     pub(crate) async fn await_poll(&self, poll: &Request, deadline: Instant) {
-        let ask = |node: &NodeId| self.ask(*node, poll, (Duration::ZERO, deadline));
+        let ask = |node| self.ask(node, poll, (Duration::ZERO, deadline));
         let (mut asked, mut ended) =
-            (FuturesUnordered::from_iter(self.listed.iter().map(ask)), Vec::new());
+            (FuturesUnordered::from_iter(self.nodes().into_iter().map(ask)), Vec::new());
         while !self.include_honest(ended.iter().copied())
             && let Some(Ok(Some(answer))) =
                 self.unless_closed(timeout_at(deadline, asked.next())).await

@@ -1,77 +1,49 @@
-//! A link to each listed node, and the voting power behind the answers.
+//! Calls to the validators, and the voting power behind their answers.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Once};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{GroupId, NodeId, Status};
+use quorate_replicator::{NodeId, Status};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use super::contacts::{Contacts, Dialler, GROUP};
 use crate::call::Unanswered;
 use crate::link::Link;
-use crate::links::{BACKOFF, Links, NoLink};
+use crate::links::{Links, NoLink};
 use crate::protocol::Request;
 use crate::trust::Trust;
-
-/// The group whose validators count. A change of the validators goes to all groups.
-const GROUP: GroupId = GroupId::new(0);
-
-/// How often the client asks each node for changes of the validators, and the timeout of that.
-const LEARN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The delay before a node is asked again after an error of its own.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The latest link to each node that has reported its validator changes. The link may have broken
-/// since.
-type Linked = BTreeMap<NodeId, Arc<Link>>;
-
-/// Why the client has no link to each of these nodes.
-type Failures = watch::Sender<BTreeMap<NodeId, String>>;
-
-const LISTS_NO_QUORUM: &str = "confirm_answers needs a quorum of the validators in [client.nodes]; \
-                               list all present ones, and restart this client";
-
 #[derive(Debug)]
 pub(crate) struct Validators {
     pub(super) trust: Arc<Trust>,
-    pub(super) listed: Vec<NodeId>,
-    links: Arc<Links>,
-    linked: watch::Sender<Linked>,
-    failures: Failures,
-    outdated: Once,
-    _tasks: JoinSet<()>,
+    dialler: Dialler,
+    _task: JoinSet<()>,
 }
 
 impl Validators {
-    /// Keeps a link to each node of `links`, until those are closed or this value is dropped.
+    /// Keeps a link to each node of `links` and to each validator, until `links` are closed or this
+    /// value is dropped.
     pub(crate) fn start(links: &Arc<Links>, trust: &Arc<Trust>) -> Arc<Self> {
-        let (linked, mut tasks) = (watch::Sender::<Linked>::default(), JoinSet::new());
-        let failures = Failures::default();
-        for node in links.nodes() {
-            let failures = failures.clone();
-            let (links, trust, linked) = (Arc::clone(links), Arc::clone(trust), linked.clone());
-            tasks.spawn(async move {
-                tokio::select! {
-                    () = stay_linked(node, &links, &trust, &linked, &failures) => {}
-                    () = links.closed() => linked.send_modify(|it| drop(it.remove(&node))),
-                }
-            });
-        }
-        let (listed, links, trust) =
-            (links.nodes().collect(), Arc::clone(links), Arc::clone(trust));
-        Arc::new(Self {
-            trust,
-            listed,
-            links,
-            linked,
-            failures,
-            outdated: Once::new(),
-            _tasks: tasks,
-        })
+        let dialler = Dialler {
+            listed: Arc::new(links.addresses()),
+            links: Arc::clone(links),
+            trust: Arc::clone(trust),
+            contacts: watch::Sender::default(),
+        };
+        let task = JoinSet::from_iter([dialler.clone().run()]);
+        Arc::new(Self { trust: Arc::clone(trust), dialler, _task: task })
+    }
+
+    /// Returns the nodes that get each call.
+    pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
+        self.dialler.wanted()
     }
 
     /// Runs `work`, and gives it up if the client is closed.
@@ -79,44 +51,39 @@ impl Validators {
         tokio::select! {
             biased;
             done = work => Some(done),
-            () = self.links.closed() => None,
+            () = self.dialler.links.closed() => None,
         }
     }
 
     /// Waits until the client knows the validators, and reaches enough of them for an answer.
     pub(super) async fn ready(&self, deadline: Instant) -> Result<(), NoLink> {
-        let lists_quorum = || self.is_quorum(self.listed.iter().copied());
-        let is_ready = |linked: &Linked| {
-            self.is_informed(linked) && (self.include_honest(reached(linked)) || !lists_quorum())
-        };
+        let is_ready = |it: &Contacts| self.is_informed(it) && self.include_honest(it.reached());
         let is_ready = self.until(is_ready, deadline).await;
-        if self.links.is_closed() {
-            Err(NoLink::Closed)
-        } else if !is_ready {
-            let reached = names(reached(&self.linked.borrow()));
-            let causes: String =
-                self.failures.borrow().values().flat_map(|it| ["; ", it]).collect();
-            Err(NoLink::Unreachable(format!(
-                "too few validators to confirm an answer; the client reaches {reached}{causes}"
-            )))
-        } else if !lists_quorum() {
-            // No caller sees the errors of calls in the background, such as the renewals of a lock.
-            self.outdated.call_once(|| tracing::warn!("all calls fail: {LISTS_NO_QUORUM}"));
-            Err(NoLink::Unreachable(LISTS_NO_QUORUM.into()))
-        } else {
-            Ok(())
+        if self.dialler.links.is_closed() {
+            return Err(NoLink::Closed);
+        } else if is_ready {
+            return Ok(());
         }
+        let contacts = self.dialler.contacts.borrow();
+        let reached = names(contacts.reached());
+        let causes: String = contacts.failures.values().flat_map(|it| ["; ", it]).collect();
+        Err(NoLink::Unreachable(format!(
+            "too few validators to confirm an answer; the client reaches {reached}{causes}"
+        )))
     }
 
-    /// Returns whether enough nodes have reported their validator changes that one of them is
-    /// honest. A lying founder could hide the changes.
-    fn is_informed(&self, linked: &Linked) -> bool {
-        3 * linked.len() >= self.listed.len()
+    /// Returns whether enough listed nodes have reported their validator changes that one of them
+    /// is honest, because a lying founder could hide the changes. Fewer suffice once all have been
+    /// tried, as in a cluster that has yet to grow.
+    fn is_informed(&self, contacts: &Contacts) -> bool {
+        let listed = &self.dialler.listed;
+        3 * listed.keys().filter(|node| contacts.linked.contains_key(node)).count() >= listed.len()
+            || listed.keys().all(|node| contacts.has_tried(node))
     }
 
-    /// Returns whether the links have met `condition` before the deadline.
-    async fn until(&self, condition: impl FnMut(&Linked) -> bool, deadline: Instant) -> bool {
-        let met = async { self.linked.subscribe().wait_for(condition).await.is_ok() };
+    /// Returns whether the contacts have met `condition` before the deadline.
+    async fn until(&self, condition: impl FnMut(&Contacts) -> bool, deadline: Instant) -> bool {
+        let met = async { self.dialler.contacts.subscribe().wait_for(condition).await.is_ok() };
         self.unless_closed(timeout_at(deadline, met)).await == Some(Ok(true))
     }
 
@@ -126,18 +93,30 @@ impl Validators {
         &self,
         node: NodeId,
         request: &Request,
+        times: (Duration, Instant),
+    ) -> Result<(Bytes, Arc<Link>), Unanswered> {
+        self.ask_noting(node, request, times, || ()).await
+    }
+
+    /// Like [`ask`](Self::ask), and calls `is_sent` before each sending.
+    pub(super) async fn ask_noting(
+        &self,
+        node: NodeId,
+        request: &Request,
         (pause, deadline): (Duration, Instant),
+        is_sent: impl Fn(),
     ) -> Result<(Bytes, Arc<Link>), Unanswered> {
         if !pause.is_zero() {
             sleep(pause).await;
         }
-        let mut linked = self.linked.subscribe();
+        let mut contacts = self.dialler.contacts.subscribe();
+        let is_linked = |it: &Contacts| it.linked.get(&node).is_some_and(|link| !link.is_lost());
         loop {
-            let link =
-                match linked.wait_for(|it| it.get(&node).is_some_and(|it| !it.is_lost())).await {
-                    Ok(linked) => Arc::clone(&linked[&node]),
-                    Err(_) => return Err(Unanswered::NotSent),
-                };
+            let link = match contacts.wait_for(is_linked).await {
+                Ok(contacts) => Arc::clone(&contacts.linked[&node]),
+                Err(_) => return Err(Unanswered::NotSent),
+            };
+            is_sent();
             match link.lane_for(request).ask(request, deadline).await {
                 Err(Unanswered::Lost | Unanswered::NotSent) => drop(link.lost().await),
                 answer => return Ok((answer?, link)),
@@ -168,7 +147,9 @@ impl Validators {
     /// Replaces the log times in one node's status with values that the validators support. A
     /// session signs the log time when it opens, so it must not rely on a single node.
     pub(crate) fn correct_log_times(&self, status: &mut Status) {
-        let all = Vec::from_iter(self.linked.borrow().values().map(|it| (it.status(), it.node)));
+        let contacts = &self.dialler.contacts;
+        let all =
+            Vec::from_iter(contacts.borrow().linked.values().map(|it| (it.status(), it.node)));
         for (number, group) in status.groups.iter_mut().enumerate() {
             let times =
                 all.iter().filter_map(|(it, node)| Some((it.groups.get(number)?.log_time, *node)));
@@ -179,48 +160,18 @@ impl Validators {
     /// Returns whether the cluster has a custom state machine, if enough nodes say so in time.
     pub(crate) async fn has_custom_machine(&self, deadline: Instant) -> Option<bool> {
         let mut agreed = None;
-        let is_known = |linked: &Linked| {
-            let saying = |has| linked.values().filter(move |it| it.has_custom_machine == has);
+        let is_known = |contacts: &Contacts| {
+            let saying =
+                |has| contacts.linked.values().filter(move |it| it.has_custom_machine == has);
             agreed = [false, true]
                 .into_iter()
                 .find(|has| self.include_honest(saying(*has).map(|it| it.node)));
-            agreed.is_some() && self.is_informed(linked) || linked.len() == self.listed.len()
+            agreed.is_some() && self.is_informed(contacts)
+                || self.nodes().iter().all(|node| contacts.linked.contains_key(node))
         };
         self.until(is_known, deadline).await;
         agreed
     }
-}
-
-async fn stay_linked(
-    node: NodeId,
-    links: &Links,
-    trust: &Trust,
-    linked: &watch::Sender<Linked>,
-    failures: &Failures,
-) {
-    let mut backoff = BACKOFF;
-    loop {
-        let failure = match links.open_lasting(node).await {
-            Ok(link) => loop {
-                if let Err(failure) = trust.catch_up(GROUP, &link, LEARN_INTERVAL).await {
-                    // The reason for a close says more than the call that it has ended.
-                    break if link.is_lost() { link.lost().await.to_string() } else { failure };
-                }
-                failures.send_modify(|it| drop(it.remove(&node)));
-                linked.send_modify(|it| drop(it.insert(node, Arc::clone(&link))));
-                if timeout(LEARN_INTERVAL, link.lost()).await.is_err() {
-                    backoff.reset();
-                }
-            },
-            Err(failure) => failure,
-        };
-        failures.send_modify(|it| drop(it.insert(node, failure)));
-        sleep(backoff.jittered(fastrand::f64())).await;
-    }
-}
-
-fn reached(linked: &Linked) -> impl Iterator<Item = NodeId> {
-    linked.values().filter(|link| !link.is_lost()).map(|link| link.node)
 }
 
 pub(super) fn names(nodes: impl Iterator<Item = NodeId>) -> String {

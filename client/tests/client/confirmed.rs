@@ -11,8 +11,8 @@ use quorate_conformance::until_async;
 use quorate_driver_quorum::QuorumDriver;
 use quorate_lock::{LockError, LockExtension, LockOptions};
 use quorate_replicator::{
-    Backend, Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, NodeId, Position,
-    ProposeError, ReadError, Rejection, Resource, SessionId, ShardKey, Status,
+    Backend, Consistency, Decision, ErrorKind, Frame, FrameId, FrameRole, GroupId, NodeId,
+    Position, ProposeError, ReadError, Rejection, Resource, SessionId, ShardKey, Status,
 };
 use quorate_shard::kv::{KvReadError, Op, OrgReadOptions, PutOptions, ReadOptions, Scan};
 use quorate_shard::state::{Context, Replicated};
@@ -42,8 +42,22 @@ impl Replicated for Seats {
     }
 }
 
+/// No test activates this type.
+#[derive(Default, Serialize, Deserialize)]
+struct Late;
+
+impl Replicated for Late {
+    const NAME: &'static str = "late";
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): (), _: &Context) {}
+}
+
 #[derive(Clone, Debug)]
 enum Lie {
+    /// Answers truly, and keeps the id of each frame, which it could propose later.
+    Hoarding(Arc<Mutex<Vec<FrameId>>>),
     /// Has the right proofs, but takes replies and reads from another history.
     OtherHistory,
     /// Gives this answer at once, and proposes the write nevertheless.
@@ -85,6 +99,12 @@ impl Script for Liar {
                 real.reply = other.reply;
                 Ok(Decision::Accept(real))
             }
+            Lie::Hoarding(ids) => {
+                ids.lock()
+                    .unwrap()
+                    .extend((frame.role() == FrameRole::Mutation).then_some(frame.id));
+                self.real.propose(frame, within).await
+            }
             Lie::Denial(answer) => {
                 let real = Arc::clone(&self.real);
                 tokio::spawn(async move { real.propose(frame, within).await });
@@ -105,7 +125,9 @@ impl Script for Liar {
         _: Duration,
     ) -> Result<Position, ReadError> {
         match self.lie() {
-            Lie::OtherHistory | Lie::Denial(_) => Ok(Position::origin(GroupId::new(0))),
+            Lie::OtherHistory | Lie::Denial(_) | Lie::Hoarding(_) => {
+                Ok(Position::origin(GroupId::new(0)))
+            }
             Lie::Failure(error) => Err(error),
             Lie::Silence => std::future::pending().await,
         }
@@ -131,8 +153,9 @@ struct Consortium {
 impl Consortium {
     /// In the real history, the key `owner` has the value `ann`, who holds the lock `door`.
     async fn open() -> Self {
-        let builder =
-            |_| -> ShardsBuilder { Shards::builder().extension(LockExtension).register::<Seats>() };
+        let builder = |_| -> ShardsBuilder {
+            Shards::builder().extension(LockExtension).register::<Seats>().register::<Late>()
+        };
         let (served, other) = (
             Served::open_shards(found, 4, builder).await,
             Served::open_shards(found, 1, builder).await,
@@ -236,7 +259,8 @@ async fn liar_fools_only_a_client_that_does_not_confirm() {
         );
         assert_eq!(seats.propose(1).await.unwrap(), count);
         assert_eq!(seats.read(|it| it.0.len() as u32).await.unwrap(), count);
-        assert_eq!(client.types().within(WITHIN).list().await.unwrap()[0].values, 1);
+        let types = client.types().within(WITHIN).list().await.unwrap();
+        assert_eq!(types.iter().find(|it| it.name == Seats::NAME).unwrap().values, 1);
         for options in [read(), read().consistency(Consistency::Local)] {
             assert_eq!(
                 kv.get(&shard, b"owner", options).await.unwrap().entry.unwrap().value,
@@ -292,12 +316,33 @@ async fn reads_beside_writes_are_confirmed_and_fresh() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_frame_that_a_node_may_still_propose_is_neither_reported_nor_renumbered() {
+    let consortium = Consortium::open().await;
+    let (client, short) = (consortium.client(true, &[0, 1, 2, 3]).await, Duration::from_secs(2));
+    let ids = Arc::default();
+    *consortium.liar.lie.lock().unwrap() = Lie::Hoarding(Arc::clone(&ids));
+    client.kv().put(&shard(), b"opens", b"the session", put()).await.unwrap();
+    let late = client.state::<Late>(&shard()).within(short);
+    let is_repeated = async || {
+        ids.lock().unwrap().clear();
+        assert_ne!(late.propose(()).await.unwrap_err().kind(), ErrorKind::Invalid);
+        // The first id may be a late copy of an earlier call.
+        Vec::from_iter(ids.lock().unwrap().iter().skip(1).copied())
+    };
+    let seen = until_async("a repeat", WITHIN, is_repeated, |seen| seen.len() > 1).await;
+    assert!(seen.iter().all(|id| *id == seen[0]), "{seen:?}");
+
+    let session = client.kv().session();
+    let invalid = || session.begin(&shard(), "no operation", None);
+    assert!(!session.resume(invalid(), WITHIN).await.unwrap_err().may_commit());
+    *consortium.liar.lie.lock().unwrap() = Lie::Silence;
+    assert!(session.resume(invalid(), short).await.unwrap_err().may_commit());
+    consortium.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disagreement_is_never_a_refusal() {
     let consortium = Consortium::open().await;
-    let too_few = consortium.client(true, &[0, 1]).await;
-    let error = too_few.kv().get(&shard(), b"owner", read()).await.unwrap_err();
-    assert!(error.to_string().contains("[client.nodes]; list all"), "{error}");
-
     consortium.served.close_endpoint(2).await;
     consortium.served.close_endpoint(3).await;
     let (client, short) =

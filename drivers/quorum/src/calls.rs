@@ -88,7 +88,8 @@ impl Calls {
 
 /// Returns a signer that uses `key`, for a cluster with `groups` groups.
 pub(crate) fn signer(key: CallKey, groups: u32) -> Signer {
-    let session = SessionId::new(key.session());
+    let (session, key) = (SessionId::new(key.session()), Arc::new(key));
+    let (bytes, model) = (key.to_bytes(), Arc::clone(&key));
     let sign = move |group: GroupId, frames: &[&Frame]| {
         let calls = frames.iter().map(|frame| call_frame(frame));
         let signature = key.sign(group.number(), calls).map_err(io::Error::other)?;
@@ -98,7 +99,9 @@ pub(crate) fn signer(key: CallKey, groups: u32) -> Signer {
             signature: Bytes::copy_from_slice(signature.as_bytes()),
         })
     };
-    Signer::new(session, groups, sign)
+    Signer::new(session, groups, sign).resumable(bytes, move |bytes| {
+        Ok(signer(model.with_bytes(bytes).map_err(io::Error::other)?, groups))
+    })
 }
 
 fn head_of(frame: &Frame) -> Option<CallHead<'_>> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use serde_json::Value;
@@ -60,8 +61,17 @@ fn keys_are_put_read_listed_and_deleted_at_any_node() {
 
 #[test]
 fn killed_import_resumes_through_the_client() {
+    kill_and_resume_import(Cluster::new(3, "raft"));
+}
+
+#[test]
+fn killed_import_resumes_its_signed_session() {
+    kill_and_resume_import(Cluster::new(1, "quorum"));
+}
+
+fn kill_and_resume_import(cluster: Cluster) {
     const LINES: usize = 4000;
-    let cluster = Cluster::new(3, "raft").with_patient_client();
+    let cluster = cluster.with_patient_client();
     let _nodes = cluster.serve_all();
     let mut text = String::new();
     for number in 0..LINES {
@@ -86,6 +96,10 @@ fn killed_import_resumes_through_the_client() {
     let answered = lines.find(far);
     child.kill().unwrap();
     assert!(answered.is_some() && !child.wait().unwrap().success(), "{answered:?}");
+
+    let of_cluster = fs::read_dir(cluster.place.path("quorate-import")).unwrap().flatten();
+    let mut states = of_cluster.flat_map(|it| fs::read_dir(it.path()).unwrap().flatten());
+    assert_eq!(states.next().unwrap().metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
     let resumed = cluster.ok(&["import", file, "-o", "json"]).json();
     assert_eq!(resumed["resumed"], true, "{resumed}");

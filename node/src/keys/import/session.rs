@@ -72,18 +72,21 @@ impl<'a> Session<'a> {
         options: &ImportArgs,
         within: Duration,
     ) -> Result<(Self, bool), Failure> {
-        let signer = backend.signer().map_err(Failure::service)?.map(Arc::new);
-        // A signed import cannot resume, because its signing key is not stored.
-        let state_dir = state_dir.filter(|_| signer.is_none());
+        let mut signer = backend.signer().map_err(Failure::service)?;
+        // A driver of the application may have keys that cannot be stored.
+        let state_dir = state_dir.filter(|_| signer.as_ref().is_none_or(|it| it.key().is_some()));
         let (state, resumed) = match state_dir {
             None => (None, false),
             Some(directory) => {
-                let (state, resumed) =
-                    ImportState::begin(directory, digest, &options.file, options.anew)
-                        .map_err(|error| unusable_state(directory, &error))?;
+                let unusable = |error| unusable_state(directory, &error);
+                let (file, anew) = (&options.file, options.anew);
+                let begun = ImportState::begin(directory, digest, file, anew, signer.as_ref());
+                let (state, resumed) = begun.map_err(unusable)?;
+                signer = signer.map(|model| state.signer(&model)).transpose().map_err(unusable)?;
                 (Some(state), resumed)
             }
         };
+        let signer = signer.map(Arc::new);
         let id = match (&state, &signer) {
             (_, Some(signer)) => signer.session(),
             (Some(state), None) => state.session(),

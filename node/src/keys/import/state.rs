@@ -1,15 +1,17 @@
 //! The stored state that lets an interrupted import resume and apply every line exactly once.
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate::SessionId;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use quorate::{SessionId, Signer};
 use serde::{Deserialize, Serialize};
 
 use super::pass::Pass;
-use crate::terminal::output_file::{replace, sync_directory_of};
+use crate::terminal::output_file::{Access, OutputFile, sync_directory_of};
 
 /// Increment this when an older version could misread the file.
 const FORMAT: u32 = 1;
@@ -28,6 +30,9 @@ struct StateFile {
     /// The path from the command line; informational only.
     file: String,
     session: String,
+    /// The private key of a signed session, in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
     /// Groups in which the session was opened. Nothing is proposed in others.
     groups: Vec<u32>,
     /// Whether any line was refused. A resumed import does not see settled refusals again.
@@ -42,13 +47,14 @@ struct StateFile {
 }
 
 impl ImportState {
-    /// Loads the unfinished import with this digest, or starts one with a new session. Also returns
-    /// whether the import is resumed.
+    /// Loads the unfinished import with this digest, or starts one with a new session: that of
+    /// `signer`, if there is one. Also returns whether the import is resumed.
     pub(crate) fn begin(
         directory: &Path,
         digest: &blake3::Hash,
         file: &Path,
         anew: bool,
+        signer: Option<&Signer>,
     ) -> io::Result<(Self, bool)> {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -68,7 +74,8 @@ impl ImportState {
         let stored = StateFile {
             format: FORMAT,
             file: file.display().to_string(),
-            session: SessionId::random()?.to_string(),
+            session: signer.map_or_else(SessionId::random, |it| Ok(it.session()))?.to_string(),
+            key: signer.and_then(Signer::key).map(|key| BASE64_STANDARD.encode(key)),
             groups: Vec::new(),
             refused: false,
             moved: false,
@@ -82,6 +89,15 @@ impl ImportState {
     pub(crate) fn session(&self) -> SessionId {
         let number = u128::from_str_radix(&self.stored.session, 16);
         SessionId::new(number.expect("checked when it was read").to_be_bytes())
+    }
+
+    /// Returns the signer of the import's session. `model` is any signer of the same client.
+    pub(crate) fn signer(&self, model: &Signer) -> io::Result<Signer> {
+        let key = self.stored.key.as_ref().and_then(|key| BASE64_STANDARD.decode(key).ok());
+        let signer = key.and_then(|key| model.resume(&key).ok());
+        signer.filter(|signer| signer.session() == self.session()).ok_or_else(|| {
+            unusable(&self.path, "it lacks the key that this cluster needs for the session")
+        })
     }
 
     /// Whether frames may have been proposed in this group.
@@ -146,18 +162,15 @@ impl ImportState {
     fn write(&self) -> io::Result<()> {
         let mut json = serde_json::to_vec(&self.stored)?;
         json.push(b'\n');
-        replace(&self.path, &json)
+        let output = OutputFile::create(&self.path, Access::Secret)?;
+        output.file().write_all(&json)?;
+        output.commit()
     }
 }
 
 impl StateFile {
     fn read(path: &Path, bytes: &[u8]) -> io::Result<Self> {
-        let problem = |problem: String| {
-            io::Error::other(format!(
-                "{}: {problem}; use --anew to import the file from its first line",
-                path.display()
-            ))
-        };
+        let problem = |problem: String| unusable(path, &problem);
         let stored: Self =
             serde_json::from_slice(bytes).map_err(|error| problem(error.to_string()))?;
         if stored.format != FORMAT {
@@ -170,6 +183,13 @@ impl StateFile {
     }
 }
 
+fn unusable(path: &Path, problem: &str) -> io::Error {
+    let path = path.display();
+    io::Error::other(format!(
+        "{path}: {problem}; use --anew to import the file from its first line"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -179,7 +199,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let digest = blake3::hash(b"content");
         let begin = |anew| {
-            ImportState::begin(directory.path(), &digest, Path::new("f.ndjson"), anew).unwrap()
+            ImportState::begin(directory.path(), &digest, Path::new("f.ndjson"), anew, None)
+                .unwrap()
         };
         let (mut first, resumed) = begin(false);
         assert!(!resumed);
@@ -205,7 +226,7 @@ mod tests {
         // As the error suggests, `--anew` discards an unreadable state file.
         fs::write(&fourth.path, "damaged").unwrap();
         let file = Path::new("f.ndjson");
-        let error = ImportState::begin(directory.path(), &digest, file, false).unwrap_err();
+        let error = ImportState::begin(directory.path(), &digest, file, false, None).unwrap_err();
         assert!(error.to_string().contains("--anew"), "{error}");
         assert!(!begin(true).1);
     }
