@@ -10,6 +10,7 @@ use quorate_replicator::{
 use quorate_shard::state::Replicated;
 use quorate_shard::{Shards, ShardsBuilder};
 
+use crate::administrators::Administrators;
 use crate::cold::{self, Cooler};
 #[cfg(feature = "quic")]
 use crate::life::Life;
@@ -265,10 +266,6 @@ impl NodeBuilder {
         let Self { mut config, drivers, registry, transports, transport, clock, .. } = self;
         config.follow_secret();
         config.check()?;
-        if shards.is_none() && !config.cluster.admin.is_empty() {
-            let problem = "needs access rules, which a low-level state machine lacks";
-            return Err(config.problem_with("cluster.admin", problem).into());
-        }
         match &registry {
             Some(registry) => preflight::check_names(&config, registry, &transports)?,
             None => preflight::check_names(&config, &drivers.registry(&config), &transports)?,
@@ -340,6 +337,22 @@ impl NodeBuilder {
                 // The driver keeps its data elsewhere, as on a simulated disk.
                 config.node.durability = Durability::Memory;
             }
+            let members_may_lie = backend.status().members_may_lie();
+            #[cfg(feature = "quic")]
+            if let Some(network) = transport.as_ref().and_then(crate::network::transport)
+                && !members_may_lie
+            {
+                network.trust_peers();
+            }
+            #[cfg(all(feature = "raft", feature = "quic"))]
+            let of_secret = forming.as_ref().map(crate::forming::Forming::admin);
+            #[cfg(not(all(feature = "raft", feature = "quic")))]
+            let of_secret = None;
+            let can_grant = shards.is_some() && !members_may_lie;
+            let administrators = Administrators::new(&config.cluster.admin, of_secret, can_grant);
+            if let Some((shards, rules)) = shards.zip(administrators.rules.clone()) {
+                shards.set_default_rules(rules);
+            }
             let tasks = Tasks::new(&backend, &reports);
             // Only a node with a transport must store its revocations. Any other serves no client
             // until it has replayed its log, which contains them.
@@ -357,8 +370,10 @@ impl NodeBuilder {
                 tasks.spawn(renewals.unwrap_or_default().follow("the node", reload));
             }
             #[cfg(feature = "quic")]
-            let life =
-                Life::start(&config, stage, &backend, transport.as_ref(), shards, &reports, &tasks);
+            let life = {
+                let shards = shards.map(|shards| (shards, administrators.must_store));
+                Life::start(&config, stage, &backend, transport.as_ref(), shards, &reports, &tasks)
+            };
             #[cfg(all(feature = "raft", feature = "quic"))]
             let renewer =
                 forming.map(|it| it.start(&config, &backend, Arc::clone(&life), &reports, &tasks));
@@ -373,6 +388,7 @@ impl NodeBuilder {
                 revocations,
                 tasks,
                 operators: config.node.operators.clone(),
+                administrators,
                 directory: dropped_nodes::Directory::of(&config),
                 #[cfg(feature = "quic")]
                 life,

@@ -105,6 +105,11 @@ impl Forming {
         Ok(Self { transport, network, settings, book })
     }
 
+    /// Returns the line `admin:` of the secret.
+    pub(crate) fn admin(&self) -> &str {
+        self.settings.secret.admin()
+    }
+
     /// Returns the transport for a node that starts no driver, and tells its peers why.
     pub(crate) fn into_damaged(self) -> Arc<dyn Transport> {
         #[derive(Debug)]

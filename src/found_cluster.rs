@@ -12,7 +12,7 @@ use quorate_setup::{Address, Cluster, GenesisOptions, SetupError};
 use crate::{Config, builtin};
 
 /// The name of the client, and of its directory.
-const CLIENT: &str = "client";
+const CLIENT: &str = Cluster::FIRST_CLIENT;
 
 /// The folder in which the files are made, and its name once it has all of them. After a crash, the
 /// next call discards the first, and finishes moving the files out of the second.
@@ -40,7 +40,8 @@ pub struct FoundedCluster {
 /// The files are those of `quorate init-cluster`: `n1/node.toml`, `client/client.toml` and so on.
 /// A node stores its data in its folder. For several machines, call this once, copy one node's
 /// folder to each, and read its file with [`Config::builder`]. The TLS certificates last for a
-/// year; `quorate certs renew` renews them.
+/// year; `quorate certs renew` renews them. Until the first access rule, only the returned client
+/// has rights.
 ///
 /// **One party then holds all keys.** Anyone who can read `directory` can act as any node or
 /// client. Under `quorum`, validators that do not trust each other must instead make their own

@@ -154,6 +154,7 @@ pub mod state;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+mod administrators;
 mod builder;
 mod close;
 mod cold;

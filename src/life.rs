@@ -11,7 +11,7 @@ use quorate_replicator::{
     Position, ReadError, Session, Status, Transport, join_unordered,
 };
 use quorate_shard::Shards;
-use quorate_shard::access::{Access, Caller, Policy, Right};
+use quorate_shard::access::{Access, Caller, Policy};
 use quorate_shard::kv::Kv;
 use tokio::time::{sleep, timeout};
 
@@ -64,18 +64,19 @@ pub(crate) struct Life {
     reports: Arc<Reports>,
     /// The role that a node with a secret asks for, unless it is a founder.
     role: Option<ClusterRole>,
-    admin: String,
+    /// Whether the node stores its default rules if it finds none.
+    stores_rules: bool,
     home_groups: usize,
 }
 
 impl Life {
-    /// Starts the task.
+    /// Starts the task. `shards` comes with whether their default rules must be stored.
     pub(crate) fn start(
         config: &Config,
         Stored { text, had_data }: Stored,
         backend: &Arc<dyn Backend>,
         transport: Option<&Arc<dyn Transport>>,
-        shards: Option<&Shards>,
+        shards: Option<(&Shards, bool)>,
         reports: &Arc<Reports>,
         tasks: &Tasks,
     ) -> Arc<Self> {
@@ -88,10 +89,10 @@ impl Life {
             backend: Arc::downgrade(backend),
             network: transport.and_then(crate::network::transport).as_ref().map(Arc::downgrade),
             has_transport: transport.is_some(),
-            shards: shards.cloned(),
+            shards: shards.map(|(shards, _)| shards.clone()),
             reports: Arc::clone(reports),
             role: is_joiner.then_some(config.cluster.role),
-            admin: config.cluster.admin.clone(),
+            stores_rules: shards.is_some_and(|(_, must_store)| must_store),
             home_groups: status.home_groups().len(),
         });
         let own = Arc::clone(&life);
@@ -198,7 +199,6 @@ impl Life {
         let first = status.groups.first();
         Observation {
             policy_version: self.policy_version(),
-            lacks_first_rule: self.lacks_first_rule(),
             awaits_addition: self.role.is_some()
                 && status.groups.iter().all(|it| it.members.is_empty()),
             is_halted: status.active_groups().all(|group| group.halt.is_some()),
@@ -221,7 +221,7 @@ impl Life {
             // Each group has all revocations, so one without a quorum need not hold up a member.
             let has_rules = self.cycle.stage().admits(false) || passed.iter().all(has_answered);
             if has_rules && passed.iter().any(Result::is_ok) {
-                match self.grant_admin(backend).await {
+                match self.store_rules(backend).await {
                     Ok(()) => return Some(()),
                     Err(error) => {
                         tracing::warn!("cannot make the rule for cluster.admin yet: {error}")
@@ -241,23 +241,22 @@ impl Life {
         self.shards.as_ref().map(Shards::stop_expecting_policy)
     }
 
-    fn lacks_first_rule(&self) -> bool {
-        // An added group may not be founded yet.
-        let policies = self.shards.iter().flat_map(Shards::policies);
-        !self.admin.is_empty() && policies.take(self.home_groups).any(|it| !it.is_enforced())
-    }
-
-    /// Makes the first rule, before any client is served.
-    async fn grant_admin(&self, backend: Arc<dyn Backend>) -> Result<(), Error> {
-        let Some(shards) = self.shards.as_ref().filter(|_| self.lacks_first_rule()) else {
+    /// Stores the default rules as the first ones, if the node must.
+    async fn store_rules(&self, backend: Arc<dyn Backend>) -> Result<(), Error> {
+        let Some(shards) = self.shards.as_ref().filter(|_| self.stores_rules) else {
             return Ok(());
         };
+        // An added group may not be founded yet.
+        let has_rules = shards.policies().iter().take(self.home_groups).all(|it| it.is_enforced());
+        let Some(rules) = shards.default_rules().filter(|_| !has_rules) else { return Ok(()) };
         let session = Session::new(Arc::new(Caller::embedded(backend, shards)))?;
-        let grant = |policy: &mut Policy| match policy.is_enforced() {
-            false => policy.grant(&self.admin, "*".parse()?, &[Right::Admin]),
+        let store = |policy: &mut Policy| match policy.is_enforced() {
+            false => rules.policy().rules().try_for_each(|rule| {
+                policy.grant(rule.principal, rule.namespaces.clone(), &rule.rights)
+            }),
             true => Ok(()),
         };
-        Access::new(Kv::new(Arc::new(session), shards)).change(grant, ATTEMPT_TIMEOUT).await?;
+        Access::new(Kv::new(Arc::new(session), shards)).change(store, ATTEMPT_TIMEOUT).await?;
         tracing::info!("found no access rules, so cluster.admin has turned them on");
         Ok(())
     }

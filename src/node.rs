@@ -95,6 +95,7 @@ pub(crate) struct Opened {
     pub(crate) revocations: Arc<Revocations>,
     pub(crate) tasks: Tasks,
     pub(crate) operators: Vec<String>,
+    pub(crate) administrators: crate::administrators::Administrators,
     pub(crate) directory: Directory,
     #[cfg(feature = "quic")]
     pub(crate) life: Arc<crate::life::Life>,
@@ -138,6 +139,7 @@ impl Node<()> {
             backend: Arc::clone(&backend),
             transport: transport.clone(),
             shards: guards,
+            administrators: opened.administrators,
             reports,
         });
         let shared = Shared {
@@ -188,6 +190,7 @@ impl Node<Namespaces> {
             backend: Arc::clone(&backend),
             transport: transport.clone(),
             shards: Some(shards.clone()),
+            administrators: opened.administrators,
             reports,
         });
         #[cfg(feature = "quic")]

@@ -97,6 +97,10 @@ pub enum ProblemKind {
     FramesUnreleased,
     /// The protocol version is too old for [`Stateless`](crate::Stateless) to keep frames.
     FramesNotKept,
+    /// Two processes run as the same node, such as a cloned machine and its original.
+    NodeRunsTwice,
+    /// Every client has all rights, because there is no access rule and no `cluster.admin`.
+    AccessOpen,
 }
 
 impl ProblemKind {
@@ -147,6 +151,8 @@ impl ProblemKind {
         Self::DiskSlow,
         Self::FramesUnreleased,
         Self::FramesNotKept,
+        Self::NodeRunsTwice,
+        Self::AccessOpen,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -197,6 +203,8 @@ impl ProblemKind {
             Self::DiskSlow => "disk_slow",
             Self::FramesUnreleased => "frames_unreleased",
             Self::FramesNotKept => "frames_not_kept",
+            Self::NodeRunsTwice => "node_runs_twice",
+            Self::AccessOpen => "access_open",
         }
     }
 
@@ -263,8 +271,9 @@ impl ProblemKind {
                  less log. The node recovers by itself."
             }
             Self::GroupNotJoined => {
-                "Restart all nodes with the same `shard.added_groups`. Until then, changes of \
-                 members, limits and access rules wait."
+                "Restart all nodes with the same `shard.added_groups`. If the cluster has grown \
+                 from one node without a secret, also list all voters in `node.founders`. Until \
+                 then, changes of members, limits and access rules wait."
             }
             Self::EtcdTaskFailing => "Check the access rules and limits. The node tries again.",
             Self::EncodingUnstable => {
@@ -389,6 +398,15 @@ impl ProblemKind {
             Self::FramesNotKept => {
                 "A handler that lags can lose frames. Upgrade all nodes, start those that are \
                  down, and unset `node.protocol_max`."
+            }
+            Self::AccessOpen => {
+                "Once all nodes are upgraded, list the clients that need all rights in \
+                 `cluster.admin` on each node, and restart it. To keep the cluster open, set it to \
+                 \"*\"."
+            }
+            Self::NodeRunsTwice => {
+                "Stop the process that waits, and do not start it with that data again. It would \
+                 take over, with older data, when the connected process stops."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

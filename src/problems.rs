@@ -16,6 +16,7 @@ use quorate_replicator::limits::SESSIONS_MAX;
 use quorate_replicator::{Backend, BackupMetrics, Metrics, Problem, Status, Transport, Voting};
 use quorate_shard::{Shards, StateLimit};
 
+use crate::administrators::Administrators;
 use crate::measurement::Sources;
 use crate::problem_kind::ProblemKind;
 use crate::{disk_shortage, kept_frames};
@@ -90,6 +91,7 @@ pub(crate) struct Problems {
     pub(crate) transport: Option<Arc<dyn Transport>>,
     /// The guards of a database, or `None` with a low-level state machine.
     pub(crate) shards: Option<Shards>,
+    pub(crate) administrators: Administrators,
     pub(crate) reports: Arc<Reports>,
 }
 
@@ -97,6 +99,10 @@ impl Problems {
     /// Returns at most one problem of each kind, those that block writes first.
     pub(crate) fn find(&self, status: &Status) -> Vec<Problem> {
         let (shards, metrics) = (self.shards.as_ref(), self.backend.admin().metrics());
+        #[cfg(feature = "quic")]
+        let network = self.transport.as_ref().and_then(crate::network::transport);
+        #[cfg(feature = "quic")]
+        let network = network.map(|network| network.status());
         let observed = [
             shards.and_then(moves),
             shards.and_then(|shards| state(&shards.state_limits())),
@@ -132,8 +138,11 @@ impl Problems {
             slow_rounds(status),
             differing_validators(status),
             self.reports.overdue_backup(),
+            self.administrators.problem(status, shards).map(|it| (ProblemKind::AccessOpen, it)),
             #[cfg(feature = "quic")]
-            self.certificate(),
+            network.as_ref().and_then(|network| certificate(&network.expiry)),
+            #[cfg(feature = "quic")]
+            network.and_then(|network| Some((ProblemKind::NodeRunsTwice, network.duplicate?))),
             #[cfg(feature = "quic")]
             shards.and_then(stalled_clients),
         ];
@@ -150,29 +159,28 @@ impl Problems {
         found.sort_by_key(|problem| !problem.blocks_writes);
         found
     }
+}
 
-    #[cfg(feature = "quic")]
-    fn certificate(&self) -> Found {
-        let expiry = crate::network::transport(self.transport.as_ref()?)?.status().expiry;
-        let (now, both) = (
-            SystemTime::now(),
-            [
-                ("node", expiry.certificate, expiry.certificate_warning),
-                ("secret or of the authority", expiry.authority, expiry.authority_warning),
-            ],
-        );
-        let overdue = both.into_iter().filter(|(.., warning)| now >= *warning);
-        let (owner, end, _) = overdue.min_by_key(|(_, end, _)| *end)?;
-        let left = end.duration_since(now).unwrap_or_default();
-        let when = match left.as_secs() / (24 * 60 * 60) {
-            _ if left.is_zero() => "has expired".into(),
-            0 if left.as_secs() < 60 * 60 => "expires within an hour".into(),
-            0 => "expires within a day".into(),
-            days => format!("expires within {} days", days + 1),
-        };
-        let message = format!("the TLS certificate of the {owner} {when}");
-        Some((ProblemKind::CertificateExpiring, message))
-    }
+#[cfg(feature = "quic")]
+fn certificate(expiry: &quorate_transport_network::Expiry) -> Found {
+    let (now, both) = (
+        SystemTime::now(),
+        [
+            ("node", expiry.certificate, expiry.certificate_warning),
+            ("secret or of the authority", expiry.authority, expiry.authority_warning),
+        ],
+    );
+    let overdue = both.into_iter().filter(|(.., warning)| now >= *warning);
+    let (owner, end, _) = overdue.min_by_key(|(_, end, _)| *end)?;
+    let left = end.duration_since(now).unwrap_or_default();
+    let when = match left.as_secs() / (24 * 60 * 60) {
+        _ if left.is_zero() => "has expired".into(),
+        0 if left.as_secs() < 60 * 60 => "expires within an hour".into(),
+        0 => "expires within a day".into(),
+        days => format!("expires within {} days", days + 1),
+    };
+    let message = format!("the TLS certificate of the {owner} {when}");
+    Some((ProblemKind::CertificateExpiring, message))
 }
 
 #[cfg(feature = "quic")]

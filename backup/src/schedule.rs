@@ -66,7 +66,8 @@ impl Schedule {
         Ok((Repository::open(&config.url)?, keep))
     }
 
-    /// Starts the schedule, or returns `None` if `config.url` is empty.
+    /// Starts the schedule, or returns `None` if `config.url` is empty. A path that does not look
+    /// like one also starts none, and becomes a problem of the node.
     ///
     /// The schedule logs its failures and tries again. [`Node::metrics`] reports its results.
     ///
@@ -78,6 +79,11 @@ impl Schedule {
         config: &BackupConfig,
     ) -> Result<Option<Self>, BackupError> {
         if config.url.is_empty() {
+            return Ok(None);
+        }
+        if let Some(unusual) = config.unusual_path() {
+            let problem = format!("this node makes no backups, because backup.url {unusual}");
+            node.report_problem(ProblemKind::BackupFailing, Some(problem));
             return Ok(None);
         }
         let (repository, keep) = Self::open(config)?;

@@ -13,6 +13,7 @@ use quorate_replicator::{
     HandlerError, Health, NodeId, ReadError, Scope, Status,
 };
 use quorate_shard::Shards;
+use quorate_shard::access::DefaultRules;
 use quorate_shard::kv::KvReadError;
 use quorate_state::database::Queries;
 use quorate_transport_network::protocol::Protocol;
@@ -55,12 +56,14 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(2);
 /// [`NetworkTransport::serve_clients`].
 ///
 /// A client has the rights that the access rules give to the name in its TLS certificate. Without
-/// a rule, that is full access, including membership changes.
+/// a rule, the node's [`DefaultRules`] apply. Without those, every client has full access.
 #[derive(Debug)]
 pub struct Service {
     backend: Arc<dyn Backend>,
     /// `None` with a low-level state machine.
     shards: Option<Shards>,
+    /// With a low-level state machine, an empty store that only has the default rules.
+    guard: Option<Shards>,
     access_staleness_max: Duration,
     proofs: Arc<Proofs>,
     problems: Option<Arc<dyn ProblemSource>>,
@@ -80,7 +83,7 @@ impl Service {
         Self { shards: Some(shards.clone()), ..Self::for_custom_machine(backend) }
     }
 
-    /// Creates the service of a node with a custom state machine. Every client has full access.
+    /// Creates the service of a node with a custom state machine.
     ///
     /// It refuses the requests of keys, locks and events.
     pub fn for_custom_machine(backend: Arc<dyn Backend>) -> Self {
@@ -93,10 +96,20 @@ impl Service {
             operators: Vec::new(),
             backend,
             shards: None,
+            guard: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
             capacity: OnceLock::new(),
             request_bytes_total: REQUEST_BYTES_TOTAL,
         }
+    }
+
+    /// Enforces `rules` for a custom state machine, whose clients otherwise have full access.
+    #[must_use]
+    pub fn default_rules(mut self, rules: DefaultRules) -> Self {
+        let (_, guard) = Shards::builder().build();
+        guard.set_default_rules(rules);
+        self.guard = Some(guard);
+        self
     }
 
     /// Reports the problems that `source` finds to the clients that may monitor the node.
@@ -339,11 +352,17 @@ impl Clients for Service {
 
 impl Service {
     async fn serve_lane(&self, client: &ClientName, lane: Lane) {
-        let authorizer = self.shards.as_ref().map(|shards| {
+        let authorize = |shards| {
             let (backend, staleness) = (Arc::clone(&self.backend), self.access_staleness_max);
             Authorizer::new(backend, shards, client.as_str(), staleness)
-        });
-        let backend: Arc<dyn Backend> = match &authorizer {
+        };
+        let authorizer = self.shards.as_ref().map(authorize);
+        // The payloads of an administrator must reach a custom machine untouched.
+        let is_restricted = |guard: &&Shards| {
+            guard.default_rules().is_some_and(|rules| !rules.is_administrator(client.as_str()))
+        };
+        let restricted = self.guard.as_ref().filter(is_restricted).map(authorize);
+        let backend: Arc<dyn Backend> = match authorizer.as_ref().or(restricted.as_ref()) {
             Some(authorizer) => Arc::clone(&authorizer.backend) as _,
             None => Arc::clone(&self.backend),
         };
@@ -397,7 +416,7 @@ impl Service {
                     proofs,
                     capacity,
                     self.problems.clone(),
-                    self.queries.clone(),
+                    self.queries.clone().filter(|_| restricted.is_none()),
                     (self.life.clone(), operator),
                 );
                 dispatcher.serve(call, &mut sender, &mut receiver).await

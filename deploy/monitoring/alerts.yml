@@ -197,6 +197,22 @@ groups:
           summary: "The cluster {{ $labels.job }} is split."
           description: "`quorate status` names the nodes, and what to do."
 
+      - alert: QuorateNodeRunsTwice
+        expr: max by (job) (quorate_problem{kind="node_runs_twice"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Two processes run as the same node of {{ $labels.job }}."
+          description: "`quorate status` names the address of the second one. Stop it."
+
+      - alert: QuorateAccessOpen
+        expr: max by (job) (quorate_problem{kind="access_open"}) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Every client of {{ $labels.job }} has all rights."
+          description: "Set `cluster.admin` on each node, to the names of the administrators or to `*`."
+
       - alert: QuorateVoterSilent
         expr: max by (job) (quorate_problem{kind="voter_silent"}) == 1
         for: 1m

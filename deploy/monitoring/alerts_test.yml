@@ -301,6 +301,10 @@ tests:
     input_series:
       - series: 'quorate_problem{job="quorate",instance="n1",kind="cluster_split"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="node_runs_twice"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="access_open"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="voter_silent"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="seeds_outdated"}'
@@ -328,6 +332,8 @@ tests:
         eval_time: 2h
         exp_samples:
           - { labels: '{alertname="QuorateOtherFounding"}', value: 1 }
+          - { labels: '{alertname="QuorateNodeRunsTwice"}', value: 1 }
+          - { labels: '{alertname="QuorateAccessOpen"}', value: 1 }
           - { labels: '{alertname="QuorateVoterSilent"}', value: 1 }
           - { labels: '{alertname="QuorateSeedsOutdated"}', value: 1 }
           - { labels: '{alertname="QuorateStageNotStored"}', value: 1 }

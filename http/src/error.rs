@@ -289,7 +289,7 @@ impl From<KvReadError> for ApiError {
 impl From<Denial> for ApiError {
     fn from(denial: Denial) -> Self {
         let delay = denial.retry_after().unwrap_or(RETRY_DELAY);
-        if denial.is_lockout() {
+        if denial.has_advice() {
             return Self::new(Code::Forbidden, denial.message);
         }
         let Denial { kind, message, .. } = denial;

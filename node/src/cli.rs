@@ -695,7 +695,7 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "ORG/NS", value_parser = shard, conflicts_with = "org")]
     pub(crate) namespace: Option<ShardKey>,
     /// Write to this file instead of standard output; the file appears once it is complete
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::stored_data::new_directory::parser())]
     pub(crate) out: Option<PathBuf>,
     /// Accept that the export lacks events, etcd keys, typed values and times to live; otherwise
     /// they cause exit code 1

@@ -36,6 +36,10 @@ pub(crate) async fn run(
         EventsCommand::Read(arguments @ EventsReadArgs { from: Some(location), .. }) => {
             return archive::read(location, arguments, output).await;
         }
+        EventsCommand::Read(EventsReadArgs { local, .. })
+        | EventsCommand::List(EventsListArgs { local, .. }) => {
+            (Append::default(), spec.local_if(*local).open_existing().await?)
+        }
         _ => (Append::default(), spec.open_existing().await?),
     };
     let store = EventStore::new(target.kv().clone()).within(within.time());

@@ -90,7 +90,7 @@ impl Failure {
     pub(crate) fn service(message: impl fmt::Display) -> Self {
         let message = message.to_string();
         match denial(&message) {
-            Some(denial) if denial.is_lockout() => {
+            Some(denial) if denial.has_advice() => {
                 Self { exit: Exit::Denied, message: denial.message }
             }
             Some(denial) if denial.kind == DenialKind::Forbidden => Self {

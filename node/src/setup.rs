@@ -1,5 +1,6 @@
 //! The commands that create the files of a cluster.
 
+mod admin;
 pub(crate) mod arguments;
 pub(crate) mod card;
 pub(crate) mod certs;

@@ -22,6 +22,10 @@ pub const UNSAFE_CHANGE: &str = "unsafe policy change: ";
 /// Begins the detail of a denial that refuses all writes since a driver switch or a restore.
 pub const LOCKOUT: &str = "the rules are from another driver";
 
+/// Follows the detail of a denial by the default rules, and precedes its advice.
+pub const DEFAULT_RULES: &str =
+    "; without access rules, only the names in cluster.admin have rights; ";
+
 /// Precedes the delay at the end of the denial of a rate limit.
 pub const RETRY_IN: &str = "; retry in ";
 
@@ -101,6 +105,11 @@ impl<'a> FrozenText<'a> {
             None => Some(Self::LacksField(text.split_once(LACKS_FIELD)?.1.trim_end_matches('`'))),
         }
     }
+}
+
+/// Returns whether the text of a denial says how to get the right.
+pub fn has_advice(denial: &str) -> bool {
+    FrozenText::parse(denial) == Some(FrozenText::Lockout) || denial.contains(DEFAULT_RULES)
 }
 
 fn delay(text: &str) -> Option<Duration> {

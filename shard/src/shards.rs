@@ -12,8 +12,8 @@ use bytes::Bytes;
 use quorate_replicator::{Backend, Frame, GroupId, LogTime, Position, ReadError, Route, ShardKey};
 
 use crate::access::{
-    Policy, PolicyObserver, Published, is_change, is_policy_query, is_revocations_query,
-    operation_of,
+    DefaultRules, Policy, PolicyObserver, Published, is_change, is_policy_query,
+    is_revocations_query, operation_of,
 };
 use crate::cold::cooling::{Cooling, GroupCooling};
 use crate::effort::{Accountant, SLOW_ROWS};
@@ -476,11 +476,22 @@ impl Shards {
         self.cooling.as_ref().map(GroupCooling::new)
     }
 
-    /// Returns whether any group has ever had an [access policy](crate::access). Until then, every
-    /// request is allowed. This costs one atomic load.
+    /// Returns whether any group has ever had an [access policy](crate::access). Until then, only
+    /// the [default rules](Self::default_rules) apply. This costs one atomic load.
     #[inline]
     pub fn has_policy(&self) -> bool {
         self.policies.exists()
+    }
+
+    /// Sets the default rules, before the node serves clients. Only the first call counts.
+    pub fn set_default_rules(&self, rules: DefaultRules) {
+        self.policies.default_rules.get_or_init(|| rules);
+    }
+
+    /// Returns the rules for groups whose policy has none. Without them, those groups allow all.
+    #[inline]
+    pub fn default_rules(&self) -> Option<&DefaultRules> {
+        self.policies.default_rules.get()
     }
 
     /// Makes this node [expect a policy](Self::expects_policy) if `frame`, which it has stored but
@@ -507,6 +518,9 @@ impl Shards {
     ///
     /// After a read barrier for `shard`, it is as fresh as that barrier guarantees.
     pub fn policy(&self, shard: &ShardKey) -> Arc<Policy> {
+        if !self.has_policy() {
+            return self.policies.of(GroupId::new(0));
+        }
         // The address of a key is the client's choice, and must not select a policy.
         let home = self.policies.of(self.home(shard));
         let owner = self.route(shard).and_then(owner).map(|group| self.policies.of(group));

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::host_port::{self, AddressError};
-use quorate_shard::access::{Policy, Right};
 use serde::{Deserialize, Serialize};
+
+use crate::administrators::Administrators;
 
 /// `[cluster]`: lets the nodes of driver `raft` find each other, join and heal by themselves.
 ///
@@ -37,7 +38,10 @@ pub struct ClusterConfig {
     /// Whether this node, when it joins as a voter, waits to replace an unresponsive voter instead
     /// of increasing the number of voters.
     pub replace_silent: bool,
-    /// The principal that gets the right `admin` on `*`, if the node starts and finds no rules.
+    /// The principals that have all rights until the first access rule, separated by commas. The
+    /// others may only monitor. `*` stands for all principals.
+    ///
+    /// This needs no secret. If it is empty, the line `admin:` of the secret applies, or else `*`.
     pub admin: String,
     #[serde(skip)]
     pub(crate) secret: Option<SecretText>,
@@ -108,7 +112,6 @@ impl ClusterConfig {
             ("cluster.listen", !self.listen.is_empty()),
             ("cluster.advertise", !self.advertise.is_empty()),
             ("cluster.role", self.role != ClusterRole::Voter),
-            ("cluster.admin", !self.admin.is_empty()),
         ];
         let (key, problem) = match set.into_iter().find(|(_, is_set)| *is_set) {
             Some((key, _)) if !self.has_secret() => (key, "needs cluster.secret_file"),
@@ -122,16 +125,9 @@ impl ClusterConfig {
             _ if self.advertise.parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified()) => {
                 ("cluster.advertise", "must be an address that the other nodes can dial, or empty")
             }
-            _ if !self.admin.is_empty() && !is_principal(&self.admin) => {
-                ("cluster.admin", "must have at most 64 letters, digits and . _ - @")
-            }
+            _ if !Administrators::are_valid(&self.admin) => ("cluster.admin", Administrators::FORM),
             _ => return None,
         };
         Some((key, problem.into()))
     }
-}
-
-fn is_principal(name: &str) -> bool {
-    let granted = "*".parse().and_then(|all| Policy::default().grant(name, all, &[Right::Admin]));
-    granted.is_ok()
 }

@@ -14,6 +14,7 @@ use quorate_transport_network::{
 use quorate_transport_quic::QuicTransport;
 use quorate_transport_tcp::TcpTransport;
 
+use crate::administrators::Administrators;
 use crate::network::{self, Network};
 use crate::{ClusterConfig, ClusterRole, Config, NodeError};
 
@@ -47,6 +48,9 @@ impl Settings {
         let secret = read_secret(&cluster).and_then(|text| ClusterSecret::parse(&text));
         let secret = secret.map_err(|error| failed(error.to_string()))?;
         network::check_cluster(config.node.cluster_id(), secret.cluster()).map_err(failed)?;
+        if !Administrators::are_valid(secret.admin()) {
+            return Err(failed(format!("`admin:` in the secret {}", Administrators::FORM)));
+        }
         let mut network = network::settings(config)?;
         if let Ok(listen) = cluster.listen.parse() {
             network.listen = listen;

@@ -57,8 +57,6 @@ pub(super) enum Event {
 pub(super) struct Observation {
     /// Grows with each change of any group's access policy.
     pub(super) policy_version: u64,
-    /// Whether `cluster.admin` is set, but some group allows everyone everything.
-    pub(super) lacks_first_rule: bool,
     /// Whether the node has asked to join, and knows no member yet.
     pub(super) awaits_addition: bool,
     /// Whether all groups have halted.
@@ -115,8 +113,7 @@ impl Stages {
             _ if seen.lacks_vote || seen.is_outsider => Progress::CaughtUp,
             _ => Progress::Settled,
         };
-        let lacks_rules = seen.lacks_first_rule
-            || self.known_policy.is_none_or(|known| seen.policy_version < known);
+        let lacks_rules = self.known_policy.is_none_or(|known| seen.policy_version < known);
         match self.progress {
             Progress::Behind if lacks_rules && seen.awaits_addition => Stage::Waiting,
             Progress::Behind if lacks_rules => Stage::CatchingUp,
@@ -184,7 +181,6 @@ mod tests {
         let halted = Observation { is_halted: true, ..usual() };
         let steps = [
             (Observed(Observation { policy_version: 2, ..halted }), Stage::CatchingUp, None),
-            (Observed(Observation { lacks_first_rule: true, ..usual() }), Stage::CatchingUp, None),
             (Observed(halted), READY, Some("caught-up 3")),
             (Observed(usual()), Stage::Resuming, None),
             (CaughtUp(usual()), READY, Some("caught-up 3")),

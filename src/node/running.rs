@@ -56,7 +56,7 @@ impl<S: ?Sized> Node<S> {
     /// The node refuses clients before this call, and again once it is closed or dropped.
     ///
     /// A node with a database or a low-level state machine refuses the requests of keys, locks and
-    /// events. The latter has no access rules: every client TLS certificate grants full access.
+    /// events. The latter has no access rules, so it serves the clients in `cluster.admin`.
     ///
     /// # Errors
     ///
@@ -64,13 +64,16 @@ impl<S: ?Sized> Node<S> {
     #[cfg(feature = "quic")]
     pub fn serve_clients(&self) -> Result<(), NodeError> {
         let backend = Arc::clone(&self.shared.backend);
-        let service = match &self.shared.problems.shards {
-            Some(shards) => {
+        let administrators = &self.shared.problems.administrators;
+        let service = match (&self.shared.problems.shards, administrators.rules.clone()) {
+            (Some(shards), _) => {
                 Service::new(backend, shards).access_staleness_max(self.shared.access_staleness_max)
             }
-            None => Service::for_custom_machine(backend),
+            (None, Some(rules)) => Service::for_custom_machine(backend).default_rules(rules),
+            (None, None) => Service::for_custom_machine(backend),
         };
         let network = self.shared.network()?;
+        administrators.note_client(None);
         let service = service
             .queries(self.shared.database.as_ref().map(|link| Arc::clone(&link.queries)))
             .problems(Arc::clone(&self.shared.problems) as _)

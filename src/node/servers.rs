@@ -102,6 +102,7 @@ impl<S: ?Sized> Node<S> {
     pub fn any_authorizer(&self, principal: &str) -> Option<Authorizer> {
         let (backend, shards) =
             (Arc::clone(&self.shared.backend), self.shared.problems.shards.as_ref()?);
+        self.shared.problems.administrators.note_client(Some(principal));
         Some(Authorizer::new(backend, shards, principal, self.shared.access_staleness_max))
     }
 

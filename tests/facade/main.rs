@@ -18,6 +18,8 @@ mod cluster;
 mod cold;
 mod config;
 mod custom_driver;
+#[cfg(all(feature = "raft", feature = "quorum", feature = "quic"))]
+mod default_rights;
 mod driver_switch;
 mod error_kinds;
 #[cfg(all(feature = "raft", feature = "quic"))]

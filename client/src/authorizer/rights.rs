@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_replicator::{Backend, Consistency, ReadError, ShardKey};
 use quorate_shard::Shards;
-use quorate_shard::access::{Denial, Policy, Right};
+use quorate_shard::access::{DefaultRules, Denial, Policy, Right};
 use quorate_shard::kv::{Applied, KvReadError, OrgReadOptions, Reads as _};
 
 use crate::account::{Account, Accounts};
@@ -87,6 +87,8 @@ pub(super) struct Rights {
     pub(super) shards: Shards,
     pub(super) account: Arc<Account>,
     principal: Box<str>,
+    /// The default rules of the node, unless they give the principal all rights.
+    restriction: Option<DefaultRules>,
     staleness_max: Duration,
 }
 
@@ -103,6 +105,10 @@ impl Rights {
             shards: shards.clone(),
             account: shards.accountant::<Accounts>().of(principal),
             principal: principal.into(),
+            restriction: shards
+                .default_rules()
+                .filter(|it| !it.is_administrator(principal))
+                .cloned(),
             staleness_max,
         }
     }
@@ -110,24 +116,32 @@ impl Rights {
     /// Checks a need against the rules that this node has applied.
     pub(super) fn check(&self, need: Need<'_>) -> Result<(), Denial> {
         if !self.shards.has_policy() {
-            return Ok(());
+            return self.check_default_rules(need);
         }
         if need.shard().is_some_and(|shard| *shard != *STATUS) {
             self.account.pace.note_read(&self.principal);
         }
-        let check = |policy: &Arc<Policy>| need.check(policy, &self.principal);
+        let check = |policy: &Arc<Policy>| match policy.is_enforced() {
+            true => need.check(policy, &self.principal),
+            false => self.check_default_rules(need),
+        };
         match need.shard() {
             Some(shard) => check(&self.shards.policy(shard)),
             None => self.shards.policies().iter().try_for_each(check),
         }
     }
 
+    fn check_default_rules(&self, need: Need<'_>) -> Result<(), Denial> {
+        let Self { restriction: Some(rules), principal, .. } = self else { return Ok(()) };
+        rules.check(principal, |policy| need.check(policy, principal))
+    }
+
     pub(super) fn check_monitor(&self) -> Result<(), Denial> {
         self.check(Need::Namespace(Right::Read, &STATUS))
     }
 
-    /// Checks a need against rules that are at most `staleness_max` old. Without rules, this waits
-    /// for nothing.
+    /// Checks a need against rules that are at most `staleness_max` old. Without stored rules, a
+    /// permitted request waits for nothing.
     ///
     /// A denial takes precedence over every other error, which could reveal something.
     pub(super) async fn confirm(
@@ -136,7 +150,10 @@ impl Rights {
         within: Duration,
     ) -> Result<(), KvReadError> {
         // In this order, because the node applies an expected rule before it stops expecting it.
-        if !self.shards.expects_policy() && !self.is_enforced(need) {
+        if !self.shards.expects_policy()
+            && !self.is_enforced(need)
+            && self.check_default_rules(need).is_ok()
+        {
             return Ok(());
         }
         let level = match self.check(need) {

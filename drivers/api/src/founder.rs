@@ -79,6 +79,17 @@ impl Founder {
         }
     }
 
+    /// Deletes the permit and the record of its use, for a cluster that starts over.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be deleted.
+    pub fn reset(&self) -> io::Result<()> {
+        let FounderStore::NextToKey(key) = &self.0 else { return Ok(()) };
+        let files = ["founding", "founded"].map(|extension| key.with_extension(extension));
+        files.iter().filter(|file| file.exists()).try_for_each(fs::remove_file)
+    }
+
     /// Explains a refusal of [`founds_with`](Self::founds_with), unless another directory has
     /// founded the cluster.
     pub fn missing_permission(&self) -> Option<String> {

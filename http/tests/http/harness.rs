@@ -118,6 +118,7 @@ impl Served {
 
 /// Adds the settings of a server without TLS, whose timeout no stalled test reaches.
 pub(crate) fn plain(mut config: Config, dir: &TempDir) -> Config {
+    config.cluster.admin = "*".into();
     config.http.listen = "127.0.0.1:0".into();
     config.http.tls = HttpTls::Off;
     config.http.client_timeout = Duration::from_secs(3600);

@@ -52,6 +52,8 @@ pub struct Cluster {
     pub has_secret: bool,
     /// How long the permits of a new cluster are valid.
     pub found_within: Duration,
+    /// The value of `cluster.admin`. If it is empty, the nodes get no such setting.
+    pub admin: String,
 }
 
 /// The format of `cluster.toml`. The field names are stored and must not change.
@@ -67,11 +69,17 @@ struct ClusterFile {
     added_groups: u32,
     #[serde(default)]
     http_hosts: Vec<String>,
+    #[serde(default)]
+    admin: String,
     nodes: BTreeMap<String, String>,
 }
 
 impl Cluster {
-    /// Describes a cluster with a random id, one group, the transport QUIC, and no nodes yet.
+    /// The usual name of a cluster's first client.
+    pub const FIRST_CLIENT: &str = "client";
+
+    /// Describes a cluster with a random id, one group, the transport QUIC, and no nodes yet. Its
+    /// administrator is [`FIRST_CLIENT`](Self::FIRST_CLIENT).
     ///
     /// # Errors
     ///
@@ -90,6 +98,7 @@ impl Cluster {
             founding: None,
             has_secret: false,
             found_within: FOUND_WITHIN,
+            admin: Self::FIRST_CLIENT.into(),
         })
     }
 
@@ -130,6 +139,7 @@ impl Cluster {
             founding: None,
             has_secret: false,
             found_within: FOUND_WITHIN,
+            admin: file.admin,
         })
     }
 
@@ -177,7 +187,7 @@ impl Cluster {
              id       = \"{}\"\n\
              driver   = \"{}\"\n\
              founders = {:?}\n\
-             groups   = {}\n{}{}{}\n\
+             groups   = {}\n{}{}{}{}\n\
              [nodes]\n",
             self.id,
             self.driver,
@@ -186,6 +196,7 @@ impl Cluster {
             self.added_groups_line(),
             self.http_hosts_line("http_hosts"),
             self.transport_line(),
+            self.admin_line(),
         );
         for (node, address) in &self.nodes {
             writeln!(text, "{node} = \"{address}\"").expect("writing to a String cannot fail");
@@ -241,6 +252,14 @@ impl Cluster {
         match self.transport.as_str() {
             QUIC => String::new(),
             other => format!("transport = {other:?}\n"),
+        }
+    }
+
+    /// Returns the setting for the administrators, if there are any.
+    pub(crate) fn admin_line(&self) -> String {
+        match &*self.admin {
+            "" => String::new(),
+            admin => format!("admin = {admin:?}\n"),
         }
     }
 

@@ -2,11 +2,13 @@
 
 use std::fmt::Write as _;
 
+use quorate_certificate::FaultModel;
 use quorate_replicator::NodeId;
 
 use crate::address::Address;
 use crate::cluster::{Cluster, QUORUM};
 use crate::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE};
+use crate::founding::Founding;
 
 impl Cluster {
     /// Returns the configuration of a node. `operator` is the id of a key.
@@ -24,6 +26,10 @@ impl Cluster {
         let transport = &self.transport;
         let operators = operator.map(|id| format!("operators = [{id:?}]\n")).unwrap_or_default();
         let rejoin = if self.driver == QUORUM { "rejoin_if_damaged = true\n" } else { "" };
+        let admin = match self.admin_line() {
+            line if line.is_empty() => line,
+            line => format!("[cluster]\n{line}\n"),
+        };
         let mut text = format!(
             "# {node} of cluster {}. \
              Always start it with `{program} serve --config {NODE_FILE}`.\n\
@@ -34,7 +40,7 @@ impl Cluster {
              cluster  = \"{}\"\n\
              founders = {:?}\n\
              data_dir = {data_dir:?}\n{rejoin}{operators}\n\
-             [driver]\n\
+             {admin}[driver]\n\
              kind = \"{}\"\n\n\
              {}[shard]\n\
              groups = {}\n{}\n\
@@ -101,8 +107,11 @@ impl Cluster {
         }
     }
 
-    /// Returns the configuration of a client, which may confirm answers.
-    pub fn client_toml(&self, name: &str, confirms: bool) -> String {
+    /// Returns the configuration of a client. It confirms answers if validators may lie, unless
+    /// it is the operator of its only node.
+    pub fn client_toml(&self, name: &str, is_operator: bool) -> String {
+        let may_lie = |it: &Founding| it.genesis.fault_model() == FaultModel::Byzantine;
+        let confirms = !is_operator && self.founding.as_ref().is_some_and(may_lie);
         let confirm = if confirms { "confirm_answers  = true\n" } else { "" };
         let genesis = match self.founding {
             Some(_) => format!("genesis_file     = \"{GENESIS_FILE}\"\n"),

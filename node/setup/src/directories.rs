@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_driver_api::permit_founding_within;
+use quorate_driver_api::{Founder, permit_founding_within};
 use quorate_replicator::NodeId;
 use quorate_transport_network::{Authority, Issued, Subject, Validity};
 
@@ -68,14 +68,10 @@ impl Cluster {
             self.write_node(&own, *node, &credentials, program)?;
             self.permit_founding(&own, *node)?;
         }
-        // After a restore, a consortium begins with the node that has the data.
-        let is_restored = self.from.is_some() && self.nodes.len() == 1;
-        let is_consortium = (self.founding.as_ref())
-            .is_some_and(|it| it.keys.is_empty() || is_restored && it.genesis.signed_frames());
         for name in clients {
             let (own, credentials) =
                 issue(Subject::client(self.id, name).map_err(SetupError::argument)?)?;
-            self.write_client(&own, name, &credentials, is_consortium)?;
+            self.write_client(&own, name, &credentials)?;
         }
         sync_directory(directory)?;
         write_public(&directory.join(CLUSTER_FILE), &self.to_toml())?;
@@ -83,10 +79,11 @@ impl Cluster {
     }
 
     /// Writes the permit into the `directory` of a node, if it needs one to found this new cluster.
+    /// The node forgets any earlier founding.
     ///
     /// # Errors
     ///
-    /// The file exists, or cannot be written.
+    /// A file cannot be written.
     pub fn permit_founding(&self, directory: &Path, node: NodeId) -> Result<(), SetupError> {
         let key = match &*self.driver {
             _ if self.from.is_some() || !self.founders.contains(&node) => return Ok(()),
@@ -94,7 +91,9 @@ impl Cluster {
             _ if self.begins_alone() => directory.join(KEY_FILE),
             _ => return Ok(()),
         };
-        permit_founding_within(&key, self.found_within).map_err(|it| SetupError::file(&key, it))
+        let reset = Founder::beside(key.clone()).reset();
+        let permitted = reset.and_then(|()| permit_founding_within(&key, self.found_within));
+        permitted.map_err(|error| SetupError::file(&key, error))
     }
 
     /// Fills the empty `directory` of a node.
@@ -123,9 +122,6 @@ impl Cluster {
 
     /// Fills the empty `directory` of a client.
     ///
-    /// The client of a consortium confirms answers, because one validator could otherwise show the
-    /// administrator an invented policy.
-    ///
     /// # Errors
     ///
     /// A file cannot be written.
@@ -134,10 +130,9 @@ impl Cluster {
         directory: &Path,
         name: &str,
         credentials: &Credentials,
-        is_consortium: bool,
     ) -> Result<(), SetupError> {
         hide_keys_from_git(directory)?;
-        let config = self.client_toml(name, is_consortium);
+        let config = self.client_toml(name, false);
         self.write_holder(&directory.join("client"), credentials, &config)
     }
 

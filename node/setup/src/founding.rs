@@ -18,7 +18,7 @@ pub struct GenesisOptions {
     pub fault_model: FaultModel,
     /// The signature scheme of the validators.
     pub scheme: Scheme,
-    /// Whether clients must sign their calls.
+    /// Whether clients must sign their calls even under [`FaultModel::Crash`].
     pub signed_frames: bool,
     /// The heights after which a proposer rotates. `None` keeps the default of the genesis.
     pub rotate_every: Option<NonZeroU64>,
@@ -54,7 +54,8 @@ impl GenesisOptions {
         let validators = validators.collect();
         let genesis = Genesis::new(cluster.bytes(), fault_model, scheme, drift_ms, validators)
             .map_err(SetupError::argument)?;
-        let genesis = if signed_frames { genesis.with_signed_frames() } else { genesis };
+        let is_signed = signed_frames || fault_model == FaultModel::Byzantine;
+        let genesis = if is_signed { genesis.with_signed_frames() } else { genesis };
         Ok(match rotate_every {
             Some(heights) => genesis.with_rotate_every(heights),
             None => genesis,

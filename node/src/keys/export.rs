@@ -5,8 +5,8 @@
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use quorate::kv::{Entry, KvReadError, OrgPage, OrgReadOptions, PageToken, ReadOptions, Scan};
-use quorate::{Kv, ShardKey};
+use quorate::kv::{Entry, OrgPage, OrgReadOptions, PageToken, ReadOptions, Scan};
+use quorate::{Kv, SessionId, ShardKey};
 
 use crate::cli::ExportArgs;
 use crate::exit::{Exit, Failure};
@@ -72,6 +72,7 @@ async fn to(
         export.org(org, Scan::all()).await?;
     } else {
         export.all().await?;
+        export.report_hidden().await?;
     }
     export.out.flush().map_err(output_failure)?;
     if !arguments.keys_only {
@@ -147,6 +148,25 @@ impl Export<'_> {
         }
     }
 
+    /// Reports that listings may have hidden namespaces from this client.
+    async fn report_hidden(&mut self) -> Result<(), Failure> {
+        // Only a rule for all namespaces covers an organisation with a random name.
+        let org = SessionId::random().map_err(Failure::service)?.to_string();
+        let shard = ShardKey::new(&org, "any").expect("both names are valid");
+        let options = ReadOptions::default().within(self.options.within);
+        match self.kv.get(&shard, b"any", options).await {
+            Err(error) if error.denial().is_some() => {
+                eprint_line(
+                    "the export lacks the organisations that this client may not read; give it \
+                     the right `read` on `*`, or name an organisation with --org\n",
+                );
+                self.exit = Exit::Problems;
+                Ok(())
+            }
+            got => got.map(drop).map_err(|error| read_failure(self.kv, error)),
+        }
+    }
+
     /// Names the data that the format cannot hold.
     async fn report_omissions(&mut self, arguments: &ExportArgs) -> Result<(), Failure> {
         let (kv, within) = (self.kv, self.options.within);
@@ -155,7 +175,7 @@ impl Export<'_> {
             None => kv.extensions_in_use(arguments.org.as_deref(), within).await,
         };
         let mut omitted = match uses {
-            Err(KvReadError::Refused(_)) => {
+            Err(error) if error.is_unknown_query() => {
                 vec!["any events, etcd keys and typed values, which this node cannot count".into()]
             }
             uses => {

@@ -40,15 +40,17 @@ pub(crate) async fn run(
         KvCommand::Put { value, .. } => Some(value.clone().into_bytes()),
         _ => None,
     };
+    let is_local =
+        matches!(command, KvCommand::Get { local: true, .. } | KvCommand::List { local: true, .. });
     let target = match command {
         KvCommand::Put { .. } => spec.open().await?,
-        _ => spec.open_existing().await?,
+        _ => spec.local_if(is_local).open_existing().await?,
     };
     let kv = target.kv();
     let work = execute(kv, command, value, within.time(), output);
-    let result = match command {
-        KvCommand::Get { local: true, .. } | KvCommand::List { local: true, .. } => work.await,
-        _ => {
+    let result = match is_local {
+        true => work.await,
+        false => {
             let result = within.unless_majority_lost(&target, Duration::ZERO, work).await;
             result.unwrap_or_else(|reason| Err(abandoned(command, &reason)))
         }

@@ -57,6 +57,14 @@ impl TargetSpec {
         Ok(Self::Remote(Box::new(config)))
     }
 
+    /// Makes the client believe one node if `is_local`, so that it needs no other validator.
+    pub(crate) fn local_if(mut self, is_local: bool) -> Self {
+        if let Self::Remote(config) = &mut self {
+            config.confirm_answers &= !is_local;
+        }
+        self
+    }
+
     /// Opens the node, or connects to the cluster, for a command that needs [`Target::kv`].
     pub(crate) async fn open(self) -> Result<Target, Failure> {
         self.with_shards()?.open_any().await

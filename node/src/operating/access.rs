@@ -58,15 +58,23 @@ async fn execute(
         let access = if force { access.clone().forced() } else { access.clone() };
         access.change(edit, within).await
     };
+    // The rules that the node enforces in place of a policy without any.
+    let defaults = async |policy: &Policy| match policy.is_enforced() {
+        true => Ok(Policy::default()),
+        false => access.default_rules(within).await,
+    };
     let changed = match command {
         PolicyCommand::List => {
             let policies = access.policies(within).await.map_err(|error| failure(kv, error))?;
-            return list(&policies, output);
+            let defaults = defaults(&policies[0]).await.map_err(|error| failure(kv, error))?;
+            return list(&policies, &defaults, output);
         }
         PolicyCommand::Check { principal, shard } => {
             let policies = access.policies(within).await.map_err(|error| failure(kv, error))?;
             let group = kv.session().backend().group(shard).number() as usize;
             let policy = policies.get(group).unwrap_or_else(|| &policies[0]);
+            let defaults = defaults(policy).await.map_err(|error| failure(kv, error))?;
+            let policy = if policy.is_enforced() { policy } else { &defaults };
             return check(policy, principal, shard, output);
         }
         PolicyCommand::Grant { principal, namespaces, rights, force } => {
@@ -97,18 +105,21 @@ async fn execute(
         }
     };
     let policy = changed.map_err(|error| failure(kv, error))?;
+    // The change has succeeded, even if it has taken the right to ask from its author.
+    let defaults = defaults(&policy).await.ok();
     let text = || match command {
-        PolicyCommand::Sync => report::text(&policy),
-        _ => report::summary(&policy),
+        PolicyCommand::Sync => report::text(&policy, defaults.as_ref()),
+        _ => report::summary(&policy, defaults.as_ref()),
     };
-    print_done(output, || report::json(&policy, &[]), text);
+    print_done(output, || report::json(&policy, defaults.as_ref(), &[]), text);
     Ok(Exit::Done)
 }
 
-fn list(policies: &[Policy], output: Output) -> Result<Exit, Failure> {
+fn list(policies: &[Policy], defaults: &Policy, output: Output) -> Result<Exit, Failure> {
     let policy = &policies[0];
     let differing: Vec<_> = (0..policies.len()).filter(|at| policies[*at] != *policy).collect();
-    print_as(output, || report::json(policy, &differing), || report::text(policy))?;
+    let json = || report::json(policy, Some(defaults), &differing);
+    print_as(output, json, || report::text(policy, Some(defaults)))?;
     let Some(first) = differing.first() else { return Ok(Exit::Done) };
     eprint_line(&format!(
         "warning: {} of {} groups have another policy, such as g{first} with version {}; unless a \

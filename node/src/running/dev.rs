@@ -42,7 +42,7 @@ const LOCK_FILE: &str = "dev.lock";
 const PROCESS_FILE: &str = "process";
 
 /// Name of the only client.
-const CLIENT: &str = "client";
+const CLIENT: &str = Cluster::FIRST_CLIENT;
 
 /// The etcd API of a node listens this far above its UDP port.
 const ETCD_OFFSET: u16 = 100;
@@ -126,10 +126,6 @@ fn renew_permits(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     for (node, directory) in directories() {
-        for name in ["node.founding", "node.founded"] {
-            // A file that stays makes the next step or the node fail, with its name.
-            let _ = fs::remove_file(directory.join(name));
-        }
         cluster.permit_founding(&directory, node)?;
     }
     Ok(())

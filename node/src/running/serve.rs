@@ -88,9 +88,11 @@ async fn serve(
         config.node.durability,
         config.node.data_dir.display()
     );
-    // A node must not stay down for the location of its backups.
-    let unusual_location = config.backup.unusual_path().inspect(|_| config.backup.url.clear());
     let backups = config.backup.clone();
+    // The schedule reports such a location, for which a node must not stay down.
+    if backups.unusual_path().is_some() {
+        config.backup.url.clear();
+    }
     startup::check(&config, machine)?;
     let (mut listener, mut probes) = (http::bind(&config, arguments.dev_http_port)?, None);
     let gateway = etcd::bind(&config)?;
@@ -147,10 +149,6 @@ async fn serve(
         Ok(schedule) => schedule,
         Err(error) => return open::close(&node, Err(backup::failure(error))).await.map(Some),
     };
-    if let Some(unusual) = unusual_location {
-        let problem = format!("this node makes no backups, because backup.url {unusual}");
-        node.report_problem(ProblemKind::BackupFailing, Some(problem));
-    }
     let mut status_log = StatusLog::new(node.status().node);
     status_log.log(&format!("{listens}, {about}"));
     if let Some(server) = &server {

@@ -58,7 +58,8 @@ pub(crate) struct InitClusterArgs {
     /// Driver quorum: signature scheme, ed25519, ml-dsa-65 or hybrid [default: ed25519]
     #[arg(long, value_name = "WORD")]
     pub(crate) scheme: Option<Scheme>,
-    /// Driver quorum: clients must sign their calls, so that no validator can forge or alter one
+    /// Fault model crash: clients sign their calls, as they always do under byzantine; access rules
+    /// need that
     #[arg(long)]
     pub(crate) signed_frames: bool,
     /// Driver quorum: rotate even a healthy proposer after this many heights [default: 1000]
@@ -82,9 +83,9 @@ pub(crate) struct InitClusterArgs {
     /// With --founders: back up each hour to this bucket, or to a directory that all nodes mount
     #[arg(long, value_name = "URL", conflicts_with_all = ["nodes", "cards"])]
     pub(crate) backup: Option<String>,
-    /// With --founders: the first access rule makes this client the administrator; others need
-    /// rules
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "cards"])]
+    /// The clients and tokens that have all rights until the first access rule, or '*' for all;
+    /// others may only monitor [default: the first of --clients]
+    #[arg(long, value_name = "NAME,..")]
     pub(crate) admin: Option<String>,
     /// With --founders: keep the settings and tokens of this node.toml [default: that beside
     /// --from]

@@ -26,7 +26,7 @@ use crate::setup::cluster::{
     self, RETIRED_FILE, REVOKED_FILE, SHARED_DIRECTORY, creation, revoked,
 };
 use crate::setup::founding::{self, QUORUM};
-use crate::setup::tolerance;
+use crate::setup::{admin, tolerance};
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
 
@@ -63,6 +63,7 @@ pub(crate) fn cluster(
     cluster.http_hosts.clone_from(&arguments.http_hosts);
     cluster.transport.clone_from(&arguments.transport);
     check_clients(clients)?;
+    cluster.admin = admin::chosen(arguments)?;
     if !founders.is_empty() && clients.iter().any(|client| client == SHARED_DIRECTORY) {
         return Err(Failure::usage(format!(
             "the nodes get the directory {SHARED_DIRECTORY:?}; give the client another name"
@@ -73,9 +74,11 @@ pub(crate) fn cluster(
     let found_until =
         from.is_none().then(|| SystemTime::now() + arguments.found_within.min(FOUND_WITHIN_MAX));
     let services = cluster.has_secret.then(|| Services::of(&mut cluster, arguments)).transpose()?;
+    let rights = admin::describe(&cluster, arguments, services.as_ref());
     let shared = services.map(|it| (it, found_until));
     let needs_switch = stored(arguments)?.is_some_and(|it| it.driver != driver);
     creation::create(&cluster, out, clients, *validity_days, &cards, shared)?;
+    rights.inspect(|rights| eprint_line(rights));
     if from.is_some() && clients.len() > 1 {
         eprint_line(
             "warning: each of --clients has its rights in the data again, even a revoked one\n",
@@ -401,8 +404,9 @@ fn next_steps(cluster: &Cluster, out: &Path, clients: &[String], needs_switch: b
     }
     text += "\n1. copy each node's directory to its machine, and start it there, always with the \
              same command";
-    if cluster.begins_alone() {
-        text += " (the first time within a day)";
+    if cluster.begins_alone() || cluster.driver == DRIVER && cluster.from.is_none() {
+        let within = humantime::format_duration(cluster.found_within);
+        text += &format!(" (the first time within {within})");
     }
     text += ":";
     for (node, address) in &cluster.nodes {

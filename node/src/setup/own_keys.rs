@@ -266,7 +266,7 @@ fn write_missing_client_configs(
         card.client_requests.keys().filter(|it| has(*it, "client.key") && !has(*it, CLIENT_FILE))
     {
         let listed = if name == OPERATOR { &own } else { cluster };
-        let text = listed.client_toml(&card.principal(name), name != OPERATOR);
+        let text = listed.client_toml(&card.principal(name), name == OPERATOR);
         replace(&into.join(name).join(CLIENT_FILE), text)?;
     }
     Ok(())

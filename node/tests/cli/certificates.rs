@@ -256,7 +256,8 @@ fn name_of_a_client_leads_to_no_other_directory() {
 
 #[test]
 fn validators_with_their_own_certificates_rotate_the_authority_one_by_one() {
-    let cluster = Cluster::with(2, "quorum", &["--clients", "client,app"]).with_patient_client();
+    let cluster = Cluster::with(2, "quorum", &["--clients", "client,app", "--admin", "*"])
+        .with_patient_client();
     let (place, mut nodes) = (&cluster.place, cluster.serve_all());
     // This client keeps its old files.
     fs::rename(place.path("cluster/app"), place.path("app")).unwrap();

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use crate::common::process::{Cluster, free_addresses};
+use crate::common::wait::wait_until;
 use crate::common::{Ended, TestDir, refused};
 
 /// Runs a command line, with these variables and no further option.
@@ -229,4 +230,69 @@ fn revoking_an_unknown_client_takes_effect_but_does_not_succeed() {
         run(&cluster.place, &[], "--connect stolen/client.toml --within 2s kv put a/b k v").code,
         0
     );
+}
+
+#[test]
+fn full_export_of_a_client_that_may_read_only_a_part_does_not_succeed() {
+    let cluster = Cluster::with(1, "raft", &["--clients", "client,shop"]);
+    let _node = cluster.serve_all();
+    cluster.ok(&["kv", "put", "other/b", "k", "v"]);
+    cluster.ok(&["kv", "put", "shop/b", "k", "v"]);
+    let export = |options: &str| {
+        let line = format!("--connect cluster/shop/client.toml --within 1m export{options}");
+        let ended = run(&cluster.place, &[], &line);
+        (ended.code, ended.out.lines().count())
+    };
+    assert_eq!(export(""), (1, 0));
+    cluster.ok(&["access", "grant", "shop", "shop/*", "read"]);
+    assert_eq!(["", " --keys-only", " --org shop"].map(export), [(1, 1), (1, 1), (0, 1)]);
+    cluster.ok(&["access", "grant", "shop", "*", "read"]);
+    assert_eq!(export(""), (0, 2));
+}
+
+#[test]
+fn export_and_list_stop_if_the_earlier_keys_are_gone() {
+    let cluster = Cluster::new(1, "raft");
+    let mut command = cluster.serve_command(1);
+    command.env("QUORATE_RETAIN_HISTORY_BYTES", "0");
+    let mut node = crate::common::process::Process::spawn(command);
+    node.wait_for("is ready");
+    let rows = String::from_iter((0..3000).map(|it| format!("m{it:05},{}\n", "x".repeat(200))));
+    cluster.place.write("rows.csv", format!("id,note\n{rows}"));
+    cluster.ok(&["import", "rows.csv", "--into", "a/b", "--key", "id"]);
+    for line in [&["export"][..], &["kv", "list", "a/b"]] {
+        let mut command = cluster.command(line);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        lines.next();
+        cluster.ok(&["txn", "a/b", "put", "a", "new", "put", "z", "new"]);
+        cluster.ok(&["kv", "put", "a/b", "y", "new"]);
+        assert!(lines.count() < 2999);
+        refused(&Ended::from(child.wait_with_output().unwrap()), 1, &["the output is incomplete"]);
+    }
+}
+
+#[test]
+fn generated_client_follows_a_growing_set_of_validators_and_reads_locally_from_one() {
+    let cluster = Cluster::new(1, "quorum").with_patient_client();
+    let read = |file: &str| fs::read_to_string(cluster.place.path(file)).unwrap();
+    assert!(read("cluster/genesis.toml").contains("signed_frames"));
+    assert!(read("cluster/client/client.toml").contains("confirm_answers"));
+    let _first = cluster.serve_all();
+    let mut others = Vec::new();
+    let operator = cluster.client_of(&[1]);
+    for (node, address) in (2..).zip(free_addresses(2)) {
+        ok(&cluster.place, &format!("init-node n{node}={address} --authority cluster"));
+        others.push(cluster.serve(node));
+        let (file, change) = (operator.display(), format!("cluster/n{node}/join.change"));
+        ok(&cluster.place, &format!("--connect {file} --within 2m member approve {change}"));
+        let text = fs::read_to_string(&operator).unwrap();
+        fs::write(&operator, format!("{text}{node} = \"{address}\"\n")).unwrap();
+    }
+    // The client's file lists only n1, which no longer suffices to confirm an answer.
+    cluster.ok(&["kv", "put", "a/b", "k", "v"]);
+    assert_eq!(cluster.ok(&["kv", "get", "a/b", "k"]).out, "v");
+    wait_until(|| cluster.ok(&["kv", "list", "a/b", "--local"]).out.contains('k'));
+    drop(others);
+    assert_eq!(cluster.ok(&["kv", "get", "a/b", "k", "--local"]).out, "v");
 }

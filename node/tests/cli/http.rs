@@ -37,7 +37,7 @@ pub(crate) fn send(address: &str, method_and_path: &str, token: &str) -> String 
 
 #[test]
 fn serve_requires_a_token_and_reloads_the_tokens() {
-    let cluster = Cluster::new(1, "local");
+    let cluster = Cluster::with(1, "local", &["--admin", "client,ops"]);
     let config = fs::read_to_string(cluster.node_toml(1)).unwrap();
     let http = "[http]\nlisten = \"127.0.0.1:0\"\ntls = \"off\"\ntokens_file = \"tokens\"\n";
     fs::write(cluster.node_toml(1), config + http).unwrap();

@@ -419,12 +419,12 @@ fn mistakes_with_nodes_and_directories_are_reported() {
     let mut command = cluster.place.bare();
     command.arg("serve").arg("--config").arg(cluster.place.write("cluster/n2/copy.toml", text));
     let mut second = Process::spawn(command);
-    let line = nodes[1].wait_for("a newer incarnation");
+    let line = second.wait_for("has the problem node_runs_twice");
     mistakes.logged(
         "two nodes with one number",
         &line,
-        "a newer incarnation of n2 is connected",
-        "is it running twice?",
+        "is connected to another process of n2",
+        "Stop the process that waits",
     );
     second.kill();
     nodes[1].kill();

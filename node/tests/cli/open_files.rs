@@ -19,7 +19,7 @@ fn idle_connections_leave_the_node_its_files() {
     let config = fs::read_to_string(cluster.node_toml(1)).unwrap();
     let http = "[http]\nlisten = \"127.0.0.1:0\"\ntls = \"off\"\ntokens_file = \"tokens\"\n";
     fs::write(cluster.node_toml(1), config + http).unwrap();
-    let tokens = cluster.place.write("cluster/n1/tokens", format!("ops {TOKEN}\n"));
+    let tokens = cluster.place.write("cluster/n1/tokens", format!("client {TOKEN}\n"));
     fs::set_permissions(tokens, Permissions::from_mode(0o600)).unwrap();
     let mut limited = Command::new("sh");
     limited.args(["-c", &format!("ulimit -n {LIMIT}; exec \"$0\" \"$@\"")]);

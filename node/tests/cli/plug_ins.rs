@@ -10,7 +10,7 @@ use crate::http::{TOKEN, address, put, send};
 
 /// Returns a cluster whose first node serves HTTP.
 fn cluster(program: &str, nodes: usize, driver: &str) -> Cluster {
-    let clients = ["--clients", "client,app"];
+    let clients = ["--clients", "client,app", "--admin", "client,app,tester"];
     let cluster = Cluster::in_place(TestDir::of_example(program), nodes, driver, &clients);
     let config = fs::read_to_string(cluster.node_toml(1)).unwrap();
     let http = "[http]\nlisten = '127.0.0.1:0'\ntls = 'off'\ntokens_file = 'tokens'\n";

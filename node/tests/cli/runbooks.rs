@@ -193,7 +193,7 @@ scenarios! {
     organisations_with_their_own_keys_found_and_change_a_cluster: [
         Block("Found it", 0),
         Block("Found it", 1),
-        Shell("export QUORATE_CONNECT=host1/state/n1/client/client.toml"),
+        Shell("quorate --connect host1/state/n1/client/client.toml kv put a/b k v || test $? = 5"),
         WRITE,
         // No client approves but the operator of a node, whatever its name.
         Shell("quorate certs renew --authority cluster --client operator@n1"),

@@ -46,13 +46,15 @@ export QUORATE_CONNECT=cluster/client/client.toml
 until quorate status; do sleep 1; done
 
 ## return with the old keys
-# A client that lists only three validators says why it loses its lock when one of them goes.
+# A client that lists only three validators keeps its lock when one of them goes.
 grep -v '^1 = ' cluster/client/client.toml >cluster/client/three.toml
-quorate --connect cluster/client/three.toml lock run app/locks l -- sh -c ': >held; sleep 600' 2>lost &
+quorate --connect cluster/client/three.toml lock run app/locks l -- sh -c ': >held; until [ -e done ]; do sleep 1; done' &
 holder=$!
 until [ -e held ]; do sleep 1; done
 approve remove n4
-wait $holder || grep 'needs a quorum of the validators' lost
+quorate --connect cluster/client/three.toml kv put app/greeting hello world
+: >done
+wait $holder
 ask_to_join 4
 approve approve join.change
 

@@ -25,7 +25,7 @@ fn failed_reload_shows_in_log_and_status_until_a_reload_succeeds() {
     assert!(has_problem());
 
     // Only a principal that may monitor the node learns of its problems.
-    cluster.ok(&["access", "grant", "client", "*", "admin"]);
+    cluster.ok(&["access", "revoke", "*", "quorate/status"]);
     let renew = ["certs", "renew", "--authority", "cluster", "--client", "shop"];
     assert_eq!(cluster.place.run_bare(&renew).code, 0);
     let shop = cluster.place.path("cluster/shop/client.toml");

@@ -122,7 +122,7 @@ fn renewal_lets_neither_a_revoked_client_nor_a_second_key_of_the_node_in() {
     for out in ["own", "other"] {
         place.ok(&format!("validator init n1={address} --out {out}"));
     }
-    place.ok("init-cluster --cards own/n1.card --out cluster");
+    place.ok("init-cluster --cards own/n1.card --admin client,client@n1 --out cluster");
     let answer =
         |from| run(&place, &format!("init-node --card {from}/n1.card --again --authority cluster"));
     refused(&answer("other"), 2, &["the old one could still pose as n1"]);
@@ -154,7 +154,7 @@ fn renewal_lets_neither_a_revoked_client_nor_a_second_key_of_the_node_in() {
 fn rotation_keeps_the_administrator_in_and_ends_without_the_old_authority() {
     let (place, address) = (TestDir::new(), free_addresses(1).remove(0));
     place.ok(&format!("validator init n1={address} --out own"));
-    place.ok("init-cluster --cards own/n1.card --out cluster");
+    place.ok("init-cluster --cards own/n1.card --admin client,client@n1 --out cluster");
     let install = || {
         place.ok("validator install cluster/n1.bundle --into own");
         let trusted = fs::read_to_string(place.path("own/client/authority.pem")).unwrap();

@@ -228,9 +228,10 @@ impl Cluster {
         self.place.path("cluster/client/client.toml")
     }
 
-    /// Writes a client configuration that lists only these nodes.
+    /// Writes a client configuration that uses only these nodes.
     pub(crate) fn client_of(&self, nodes: &[u64]) -> PathBuf {
         let text = fs::read_to_string(self.client_toml()).unwrap();
+        let text = text.replace("confirm_answers  = true\n", "");
         let (head, all) = text.split_once("[client.nodes]\n").unwrap();
         // Copy the configured addresses, which may point to a relay.
         let lines = nodes.iter().map(|node| {

@@ -6,13 +6,14 @@
 //! ```
 //!
 //! A *principal* is the name of an authenticated client. The [`Policy`] holds the rules and limits
-//! for all principals, and is replicated state. A policy without rules allows everything. Once it
-//! has a rule, it denies whatever no rule allows.
+//! for all principals, and is replicated state. Once it has a rule, it denies whatever no rule
+//! allows. Until then, each node enforces its [`DefaultRules`], or without any allows all.
 //!
 //! The state machine checks writes. The servers of a node check reads, against
 //! [`Shards::policy`](crate::Shards::policy). `docs/access.md` is the manual.
 
 pub(crate) mod change;
+mod default_rules;
 mod limit;
 pub(crate) mod pattern;
 pub(crate) mod policy;
@@ -33,6 +34,7 @@ pub use crate::client::access::caller::Caller;
 pub use crate::client::access::error::AccessError;
 pub use crate::envelope::denial::{Denial, DenialKind};
 pub use crate::extension::permission::Permission;
+pub use default_rules::DefaultRules;
 pub use limit::Limit;
 pub use pattern::Pattern;
 pub use policy::{POLICY_BYTES_MAX, Policy, Rule};

@@ -66,7 +66,7 @@ impl Policy {
         self.version
     }
 
-    /// Returns whether the policy has a rule. Otherwise every principal has every right.
+    /// Returns whether the policy has a rule. Otherwise it denies nothing.
     pub fn is_enforced(&self) -> bool {
         !self.rules.is_empty()
     }
@@ -232,6 +232,10 @@ impl Policy {
             limit.total_bytes = other.namespace_limits.get(pattern).and_then(|it| it.total_bytes);
         }
         Self { revoked: other.revoked.clone(), ..self }
+    }
+
+    pub(crate) fn with_rules_of(&self, other: &Self) -> Self {
+        Self { rules: other.rules.clone(), ..self.clone() }
     }
 
     /// Returns the policy as an older program sees it.

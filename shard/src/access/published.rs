@@ -7,17 +7,20 @@ use bytes::Bytes;
 use quorate_replicator::GroupId;
 use quorate_replicator::key_file::REVOKED_CLIENT;
 
+use super::default_rules::DefaultRules;
 use super::policy::Policy;
+use super::wire::READ_DEFAULT_RULES;
 use crate::envelope;
 
 /// Each group's copy of the policy, as applied on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
-    /// Whether any group has ever had a policy. Requests skip all checks until then.
+    /// Whether any group has ever had a policy. Requests need no lookup until then.
     exists: AtomicBool,
     /// Whether the log had a change of the policy at the start, which may not be applied yet.
     pub(crate) is_expected: AtomicBool,
     by_group: RwLock<Vec<Arc<Policy>>>,
+    pub(crate) default_rules: OnceLock<DefaultRules>,
     pub(crate) observer: OnceLock<Arc<dyn PolicyObserver>>,
 }
 
@@ -73,11 +76,14 @@ impl Published {
         answer.into()
     }
 
-    /// Answers the query for the policy of a group.
+    /// Answers the query for the policy of a group, or for the default rules.
     pub(crate) fn answer(&self, group: GroupId, query: &[u8]) -> Bytes {
         let knows_additions =
             envelope::open_op(query).and_then(|(_, it)| envelope::decode_body(it));
-        let policy = self.of(group);
+        let policy = match query.starts_with(&envelope::header(READ_DEFAULT_RULES)) {
+            true => self.default_rules.get().map(DefaultRules::policy).cloned().unwrap_or_default(),
+            false => self.of(group),
+        };
         let policy = if knows_additions == Ok(true) {
             policy.encode()
         } else {

@@ -27,6 +27,8 @@ pub(super) const REVOKE: u16 = 116;
 /// versions differ.
 #[doc(hidden)]
 pub const READ_REVOCATIONS: u16 = 117;
+/// Asks for the node's default rules, which the answer has as a policy.
+pub(crate) const READ_DEFAULT_RULES: u16 = 118;
 
 /// Separates a principal's signatures from all others. It must not change.
 const DOMAIN: &[u8; 16] = b"quorate.access.1";
@@ -105,7 +107,7 @@ pub(crate) fn is_change(operation: &[u8]) -> bool {
 /// Returns whether a query reads the policy. A server must require [`Admin`](super::Right::Admin)
 /// on all namespaces for it.
 pub fn is_policy_query(query: &[u8]) -> bool {
-    query.starts_with(&header(READ_POLICY))
+    [READ_POLICY, READ_DEFAULT_RULES].into_iter().any(|kind| query.starts_with(&header(kind)))
 }
 
 /// Returns whether a query is [`READ_REVOCATIONS`], which reads nothing of its namespace.

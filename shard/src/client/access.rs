@@ -18,14 +18,14 @@ use crate::access::policy_error::PolicyError;
 use crate::access::principal::ROOT;
 use crate::access::principal_key::PrincipalKey;
 use crate::access::right::Right;
-use crate::access::wire::READ_POLICY;
+use crate::access::wire::{READ_DEFAULT_RULES, READ_POLICY};
 use crate::extension::idempotency::IdempotencyKey;
 use crate::kv::{KvReadError, ReadOptions};
 
 /// How often a change starts over after a concurrent one.
 const ATTEMPTS_MAX: usize = 16;
 
-/// Manages the access policy. Once a rule exists, this needs [`Right::Admin`] on all namespaces.
+/// Manages the access policy. This needs [`Right::Admin`] on all namespaces.
 ///
 /// Each group enforces its own copy of the policy. A change takes effect in group 0 first, which
 /// orders concurrent changes, and then in the other groups. When it returns, all groups have it.
@@ -85,6 +85,24 @@ impl Access {
         Ok(self.read_all(within).await?.into_iter().map(|copy| copy.policy).collect())
     }
 
+    /// Returns the rules that the node enforces while the policy has none. If these are empty too,
+    /// every principal has all rights.
+    ///
+    /// # Errors
+    ///
+    /// The principal lacks the right, or the node did not answer in time.
+    pub async fn default_rules(&self, within: Duration) -> Result<Policy, AccessError> {
+        let shards = self.kv.session().backend().shard_of_each_group();
+        let shard = shards.first().expect("a node has a group");
+        match self.ask(shard, READ_DEFAULT_RULES, within).await {
+            // A node of 0.1.5 knows neither this query nor default rules.
+            Err(error @ KvReadError::Refused(_)) if error.denial().is_none() => {
+                Ok(Policy::default())
+            }
+            rules => Ok(rules?),
+        }
+    }
+
     /// [Grants](Policy::grant) rights, and returns the new policy.
     ///
     /// # Errors
@@ -115,7 +133,7 @@ impl Access {
         self.change(|policy| policy.revoke(principal, &namespaces, rights), within).await
     }
 
-    /// Removes all rules, limits and keys, so that every principal may do everything.
+    /// Removes all rules, limits and keys. The [default rules](Self::default_rules) then apply.
     ///
     /// # Errors
     ///
@@ -140,8 +158,11 @@ impl Access {
 
     /// Makes all of `edit` take effect at once in each group, and returns the new policy.
     ///
-    /// `edit` runs again if another change comes first. If the client's
-    /// [idempotency key](Kv::idempotent) has made a change before, this only completes that one.
+    /// The first change of the rules begins with the [default rules](Self::default_rules), and so
+    /// stores them too.
+    ///
+    /// `edit` may run several times. If the client's [idempotency key](Kv::idempotent) has made a
+    /// change before, this only completes that one.
     ///
     /// # Errors
     ///
@@ -165,16 +186,22 @@ impl Access {
                 self.spread(&copies, current, within).await.map_err(|(_, cause)| cause)?;
                 continue;
             }
-            let mut next = current.clone();
-            if let Err(error) = edit(&mut next) {
-                // An edit such as a revocation fails when it is repeated. The probe changes
-                // nothing, so only the stored reply of an earlier attempt is `true`.
-                let (shard, probe) = (&copies[0].shard, Change::encode_probe());
-                if key.is_some() && self.propose(&self.kv, shard, probe, within).await? {
-                    return self.sync(within).await;
+            let defaults = match current.is_enforced() {
+                true => Policy::default(),
+                false => self.default_rules(within).await?,
+            };
+            let mut next = match edited(current, &defaults, &edit) {
+                Ok(next) => next,
+                Err(error) => {
+                    // An edit such as a revocation fails when it is repeated. The probe changes
+                    // nothing, so only the stored reply of an earlier attempt is `true`.
+                    let (shard, probe) = (&copies[0].shard, Change::encode_probe());
+                    if key.is_some() && self.propose(&self.kv, shard, probe, within).await? {
+                        return self.sync(within).await;
+                    }
+                    return Err(error.into());
                 }
-                return Err(error.into());
-            }
+            };
             // A key must be stored even so, or a late repeat could undo a later change.
             if next == *current && key.is_none() {
                 return Ok(next);
@@ -293,11 +320,39 @@ impl Access {
     }
 
     async fn read(&self, shard: &ShardKey, within: Duration) -> Result<Policy, KvReadError> {
+        self.ask(shard, READ_POLICY, within).await
+    }
+
+    async fn ask(
+        &self,
+        shard: &ShardKey,
+        kind: u16,
+        within: Duration,
+    ) -> Result<Policy, KvReadError> {
         let options = ReadOptions::default().within(within);
-        let encoded: Bytes = self.kv.ask(shard, READ_POLICY, &true, options).await?;
+        let encoded: Bytes = self.kv.ask(shard, kind, &true, options).await?;
         Policy::decode(&encoded)
             .ok_or_else(|| KvReadError::Answer { problem: "the access policy is invalid".into() })
     }
+}
+
+/// Returns `current` after `edit`, with the rules of `defaults` if the edit concerns rules.
+///
+/// Other edits store no rule, because stored rules make local reads need a quorum, and make writes
+/// under driver `quorum` need keys.
+fn edited(
+    current: &Policy,
+    defaults: &Policy,
+    edit: impl Fn(&mut Policy) -> Result<(), PolicyError>,
+) -> Result<Policy, PolicyError> {
+    let apply = |mut policy: Policy| edit(&mut policy).map(|()| policy);
+    let alone = apply(current.clone());
+    if !defaults.is_enforced() {
+        return alone;
+    }
+    let merged = apply(current.with_rules_of(defaults))?;
+    let is_unrelated = |alone: &Policy| !alone.is_enforced() && merged.rules().eq(defaults.rules());
+    Ok(alone.ok().filter(is_unrelated).unwrap_or(merged))
 }
 
 fn check_size(policy: &Policy) -> Result<(), PolicyError> {

@@ -9,10 +9,11 @@ mod keys;
 pub(crate) mod local;
 mod namespaces;
 mod operations;
-pub(crate) mod org_batch;
+mod org_batch;
 pub(crate) mod pinned;
 pub(crate) mod reads;
 pub(crate) mod results;
+pub(crate) mod server_queries;
 pub(crate) mod write_options;
 
 use std::sync::Arc;

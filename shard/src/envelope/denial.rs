@@ -84,6 +84,11 @@ impl Denial {
         FrozenText::parse(&self.message) == Some(FrozenText::Lockout)
     }
 
+    /// Returns whether the message names the way out, so that a server need not add one.
+    pub fn has_advice(&self) -> bool {
+        frozen_text::has_advice(&self.message)
+    }
+
     /// Recognises a denial in the reason of an error, such as
     /// [`ProposeError::Invalid`](quorate_replicator::ProposeError::Invalid).
     pub fn from_reason(reason: &str) -> Option<Self> {

@@ -36,12 +36,12 @@ pub use crate::client::kv::Kv;
 pub use crate::client::kv::error::KvError;
 pub use crate::client::kv::in_use::ExtensionUse;
 pub use crate::client::kv::local::Local;
-pub use crate::client::kv::org_batch::answer_query;
 pub use crate::client::kv::pinned::PinnedKv;
 pub use crate::client::kv::reads::{Applied, KvReadError, OrgReadOptions, ReadOptions, Reads};
 pub use crate::client::kv::results::{
     Answered, Committed, DeleteDone, DeletePrefixDone, PutDone, RulesDone, TransactionDone,
 };
+pub use crate::client::kv::server_queries::answer_query;
 pub use crate::client::kv::write_options::{DeleteOptions, PutOptions};
 pub use apply::KvExtension;
 pub use long_poll::{LongPoll, Sleep, WaitingQuery};

@@ -15,6 +15,7 @@ use crate::{CredentialError, Identity, Secret, Subject, certificate, files, pem}
 // The text of a secret is stored, so these labels must not change.
 const FOUNDERS: &str = "founders:";
 const FOUND_UNTIL: &str = "found-until:";
+const ADMIN: &str = "admin:";
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
 
@@ -23,7 +24,7 @@ const END: &str = "-----END CERTIFICATE-----";
 ///
 /// It holds the key of the *node issuer*, an intermediate authority that can certify nodes but no
 /// clients, and the certificates of the trusted authorities. It also lists the addresses of the
-/// founders, and until when they may found the cluster.
+/// founders, until when they may found the cluster, and its first administrators.
 ///
 /// ```
 /// # use std::time::{Duration, SystemTime};
@@ -47,6 +48,7 @@ pub struct ClusterSecret {
     link_pem: String,
     founders: Vec<String>,
     found_until: Option<SystemTime>,
+    admin: String,
 }
 
 impl ClusterSecret {
@@ -82,19 +84,34 @@ impl ClusterSecret {
         Self { found_until: Some(until), ..self }
     }
 
+    /// Sets the default of `cluster.admin` for the nodes that have this secret.
+    #[must_use]
+    pub fn with_admin(self, admin: &str) -> Self {
+        Self { admin: admin.into(), ..self }
+    }
+
+    /// Returns the default of `cluster.admin`, which is empty if the secret has none.
+    pub fn admin(&self) -> &str {
+        &self.admin
+    }
+
+    /// Returns the [`admin`](Self::admin) in the text of a secret, even of an expired one.
+    pub fn admin_in(text: &Secret) -> String {
+        value(&tidy(text), ADMIN).unwrap_or_default().into()
+    }
+
     /// Reads the [text](Self::text) of a secret.
     ///
     /// # Errors
     ///
     /// The text is malformed, or its key and certificates do not match or have expired.
     pub fn parse(text: &Secret) -> Result<Self, CredentialError> {
-        let text = &pem::tidy(text.expose(), &[FOUNDERS, FOUND_UNTIL]);
-        let value = |label| text.lines().find_map(|line| line.trim().strip_prefix(label));
-        let mut secret = Self::parse_keys(text)?;
-        let founders = value(FOUNDERS).unwrap_or_default().split(',').map(str::trim);
+        let (admin, text) = (Self::admin_in(text), &tidy(text));
+        let mut secret = Self { admin, ..Self::parse_keys(text)? };
+        let founders = value(text, FOUNDERS).unwrap_or_default().split(',').map(str::trim);
         secret.founders = founders.filter(|it| !it.is_empty()).map(Into::into).collect();
         check_founders(&secret.founders)?;
-        let until = value(FOUND_UNTIL).map(|until| humantime::parse_rfc3339(until.trim()));
+        let until = value(text, FOUND_UNTIL).map(humantime::parse_rfc3339);
         secret.found_until =
             until.transpose().map_err(|error| invalid(format!("{FOUND_UNTIL} {error}")))?;
         Ok(secret)
@@ -118,9 +135,17 @@ impl ClusterSecret {
         let key =
             pem::key(text).map_err(|error| invalid(format!("its key cannot be read: {error}")))?;
         let issuer = Authority::from_parts(chain_pem.clone(), &key).map_err(invalid)?;
-        let (founders, found_until) = (Vec::new(), None);
-        let secret =
-            Self { cluster, issuer, chain_pem, authority_pem, link_pem, founders, found_until };
+        let (founders, found_until, admin) = (Vec::new(), None, String::new());
+        let secret = Self {
+            cluster,
+            issuer,
+            chain_pem,
+            authority_pem,
+            link_pem,
+            founders,
+            found_until,
+            admin,
+        };
         secret.identity(NodeId::new(1), &[], Validity::days(1)).map_err(invalid)?;
         Ok(secret)
     }
@@ -145,6 +170,9 @@ impl ClusterSecret {
         if let Some(until) = self.found_until {
             writeln!(text, "{FOUND_UNTIL} {}", humantime::format_rfc3339_seconds(until))
                 .expect("the time is between 1970 and 9999");
+        }
+        if !self.admin.is_empty() {
+            text += &format!("{ADMIN} {}\n", self.admin);
         }
         let key = self.issuer.key_pem();
         Secret(format!("{text}\n{}{}{}", key.expose(), self.chain_pem, self.authority_pem))
@@ -204,6 +232,15 @@ impl fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterSecret").field("cluster", &self.cluster).finish_non_exhaustive()
     }
+}
+
+fn tidy(text: &Secret) -> String {
+    // The space tells the label from a founder such as `admin:7410`.
+    pem::tidy(text.expose(), &[FOUNDERS, FOUND_UNTIL, "admin: "])
+}
+
+fn value<'a>(text: &'a str, label: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(label)).map(str::trim)
 }
 
 fn check_founders(founders: &[String]) -> Result<(), CredentialError> {

@@ -1,10 +1,10 @@
-//! Prints an access policy.
+//! Prints an access policy, with the default rules of the node if they are known.
 
 use quorate::access::{Limit, Policy, Right, Rule};
 use serde_json::{Value, json};
 
 /// Returns the policy as JSON, with the numbers of the groups that have another one.
-pub(super) fn json(policy: &Policy, differing: &[usize]) -> Value {
+pub(super) fn json(policy: &Policy, defaults: Option<&Policy>, differing: &[usize]) -> Value {
     let rules = policy.rules().map(|rule| {
         let Rule { principal, namespaces, .. } = rule;
         json!({ "principal": principal, "namespaces": namespaces.as_str(), "rights": rights(&rule) })
@@ -24,6 +24,7 @@ pub(super) fn json(policy: &Policy, differing: &[usize]) -> Value {
         "version": policy.version(),
         "enforced": policy.is_enforced(),
         "rules": Value::from_iter(rules),
+        "default_admins": defaults.map(administrators),
         "limits": Value::from_iter(limits),
         "keys": Value::from_iter(keys),
         "revoked": Value::from_iter(revoked),
@@ -32,7 +33,7 @@ pub(super) fn json(policy: &Policy, differing: &[usize]) -> Value {
 }
 
 /// Returns the summary, and a line for each rule, limit, key and revocation.
-pub(super) fn text(policy: &Policy) -> String {
+pub(super) fn text(policy: &Policy, defaults: Option<&Policy>) -> String {
     let mut rows = Vec::new();
     for rule in policy.rules() {
         let Rule { principal, namespaces, .. } = rule;
@@ -45,7 +46,7 @@ pub(super) fn text(policy: &Policy) -> String {
     }
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
     let [first, second] = [1, 2].map(|column| width(column).unwrap_or_default());
-    let mut lines = vec![summary(policy)];
+    let mut lines = vec![summary(policy, defaults)];
     lines.extend(
         rows.iter().map(|[kind, a, b, c]| format!("{kind:5}  {a:first$}  {b:second$}  {c}")),
     );
@@ -54,13 +55,23 @@ pub(super) fn text(policy: &Policy) -> String {
     lines.join("\n")
 }
 
-pub(super) fn summary(policy: &Policy) -> String {
+pub(super) fn summary(policy: &Policy, defaults: Option<&Policy>) -> String {
     let rules = match policy.rules().count() {
-        0 => "no rules, so every principal may do everything".into(),
+        0 => match defaults.map(administrators).as_deref() {
+            None => "no rules".into(),
+            Some([]) => "no rules, so every principal may do everything".into(),
+            Some(names) => {
+                format!("no rules, so only cluster.admin has rights: {}", names.join(", "))
+            }
+        },
         1 => "1 rule".into(),
         count => format!("{count} rules"),
     };
     format!("policy version {}: {rules}", policy.version())
+}
+
+fn administrators(defaults: &Policy) -> Vec<&str> {
+    defaults.rules().filter(|rule| rule.rights == [Right::Admin]).map(|it| it.principal).collect()
 }
 
 fn rights(rule: &Rule<'_>) -> Vec<&'static str> {

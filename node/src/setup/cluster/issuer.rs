@@ -101,20 +101,22 @@ impl<'a> Issuer<'a> {
         present.try_for_each(|file| fs::remove_file(file).map_err(|it| Failure::file(file, &it)))
     }
 
-    /// Writes a new secret into the cluster directory, and retires the old one.
+    /// Writes a new secret into the cluster directory, and retires the old one. The new secret
+    /// names the same administrators.
     pub(crate) fn new_secret(
         &self,
         directory: &Path,
         found_until: Option<SystemTime>,
     ) -> Result<(), Failure> {
         let (file, mut secret) = (directory.join(SECRET_FILE), self.generate_secret()?);
-        let shared = directory.join(SHARED_DIRECTORY);
+        let (shared, mut admin) = (directory.join(SHARED_DIRECTORY), self.cluster.admin.clone());
         if !shared.exists() {
             create_atomically(&shared, |it| {
                 replace(&it.join(NODE_FILE), self.cluster.shared_toml(program::name()))
             })?;
         } else if file.exists() {
             let old = ClusterSecret::read(&file).map_err(Failure::usage)?;
+            admin = ClusterSecret::admin_in(&old);
             if ClusterSecret::parse(&old).is_ok_and(|it| it.found_until() > Some(SystemTime::now()))
             {
                 eprint_line(
@@ -128,7 +130,7 @@ impl<'a> Issuer<'a> {
         if let Some(until) = found_until {
             secret = secret.permit_founding(until);
         }
-        replace_secret(&file, secret.text().expose())
+        replace_secret(&file, secret.with_admin(&admin).text().expose())
     }
 
     fn generate_secret(&self) -> Result<ClusterSecret, Failure> {
@@ -231,7 +233,7 @@ impl<'a> Issuer<'a> {
         let credentials =
             Credentials { issued: self.issue(&subject, days)?, trusted: self.trusted_by("client") };
         create_atomically(directory, |directory| {
-            Ok(self.cluster.write_client(directory, name, &credentials, self.is_consortium)?)
+            Ok(self.cluster.write_client(directory, name, &credentials)?)
         })
     }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate::Config;
+use quorate::tls::ClusterSecret;
 use quorate_backup::Schedule;
 use quorate_setup::Cluster;
 use quorate_setup::files::NODE_FILE;
@@ -46,7 +47,7 @@ pub(crate) struct Services {
 
 impl Services {
     /// Builds the settings from `arguments` and from the earlier cluster, if any. Also copies that
-    /// cluster's transport to `cluster`.
+    /// cluster's transport and administrators to `cluster`.
     pub(crate) fn of(cluster: &mut Cluster, arguments: &InitClusterArgs) -> Result<Self, Failure> {
         let beside = cluster.from.as_ref().map(|(_, data)| data.with_file_name(NODE_FILE));
         let beside =
@@ -61,8 +62,9 @@ impl Services {
         }
         section(&mut table, "cluster").entry("replace_silent").or_insert(true.into());
         section(&mut table, "node").entry("rejoin_if_damaged").or_insert(true.into());
-        if let Some(admin) = arguments.admin.as_ref().filter(|it| !arguments.clients.contains(it)) {
-            return Err(Failure::usage(format!("--admin {admin} must be one of --clients")));
+        if let Some(admin) = &arguments.admin {
+            section(&mut table, "cluster").remove("admin");
+            cluster.admin.clone_from(admin);
         }
         let all = if cluster.nodes.values().any(|it| it.host().starts_with('[')) {
             "[::]"
@@ -79,7 +81,6 @@ impl Services {
             ("http", "tokens_file", files.get(TOKENS_FILE).map(|_| TOKENS_FILE.into())),
             ("etcd", "listen", arguments.etcd.map(|port| format!("{all}:{port}"))),
             ("backup", "url", arguments.backup.clone()),
-            ("cluster", "admin", arguments.admin.clone()),
         ] {
             section(&mut table, name).extend(value.map(|value| (key.into(), value.into())));
         }
@@ -87,6 +88,18 @@ impl Services {
         let comment = base.split_once("\n\n").map_or("", |(comment, _)| comment);
         let config = format!("{comment}\n\n{table}");
         Ok(Self { config, files })
+    }
+
+    /// Returns the setting `cluster.admin`, and the principals of the tokens and of the etcd API.
+    pub(crate) fn principals(&self) -> (String, Vec<String>) {
+        let config = Config::builder().text(NODE_FILE, self.config.clone()).build();
+        let Config { cluster, etcd, .. } = config.unwrap_or_default();
+        let lines = self.files.get(TOKENS_FILE).into_iter().flat_map(|text| text.lines());
+        let tokens = lines.filter_map(|line| line.split_whitespace().next());
+        let mut names = Vec::from_iter(tokens.filter(|it| !it.starts_with('#')).map(String::from));
+        names.extend(etcd.principals().unwrap_or_default().into_values());
+        names.extend(Some(etcd.anonymous_principal).filter(|name| !name.is_empty()));
+        (cluster.admin, names)
     }
 
     /// Writes the files beside the secret, and checks what does not depend on a node's machine.
@@ -134,6 +147,11 @@ fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Files), Failure
         eprint_line(&format!("unless --backup is given, the new cluster backs up to {url}\n"));
     }
     let (mut files, directory) = (Files::new(), file.with_file_name(""));
+    let secret = ClusterSecret::read(&directory.join(&config.cluster.secret_file));
+    let of_secret = secret.map(|text| ClusterSecret::admin_in(&text)).unwrap_or_default();
+    if !of_secret.is_empty() || !config.cluster.admin.is_empty() {
+        cluster.admin = of_secret;
+    }
     if !config.http.tokens_file.as_os_str().is_empty() {
         files.insert(TOKENS_FILE.into(), read(&directory.join(&config.http.tokens_file))?);
     }

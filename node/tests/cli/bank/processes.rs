@@ -130,7 +130,7 @@ fn served_bank_answers_http_and_makes_scheduled_backups() {
                 [backup]\nurl = 'saved'\n";
     let config = fs::read_to_string(cluster.node_toml(1)).unwrap();
     fs::write(cluster.node_toml(1), config + more).unwrap();
-    let tokens = cluster.place.write("cluster/n1/tokens", format!("ops {TOKEN}\n"));
+    let tokens = cluster.place.write("cluster/n1/tokens", format!("client {TOKEN}\n"));
     fs::set_permissions(tokens, fs::Permissions::from_mode(0o600)).unwrap();
     let mut node = cluster.serve(1);
     let address = node.first("an address", |line| Some(line.split_once("http://")?.1.to_owned()));

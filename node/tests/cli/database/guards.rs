@@ -95,7 +95,7 @@ async fn connect(cluster: &Cluster) -> Client {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rights_cover_the_whole_database_and_name_the_principal() {
-    let cluster = Cluster::new(1, "raft").with_patient_client();
+    let cluster = Cluster::with(1, "raft", &["--admin", "*"]).with_patient_client();
     let node = open_echo::<1, Old>(config_of(&cluster, 1), Arc::default()).await.unwrap();
     node.serve_clients().unwrap();
     let (client, root) = (connect(&cluster).await, Access::new(node.guards().unwrap().clone()));

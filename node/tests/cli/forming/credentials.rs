@@ -26,7 +26,7 @@ fn revoked_client_stays_out_with_all_its_keys_until_it_gets_a_new_one() {
     if skips_without("curl") {
         return;
     }
-    let (machines, mut node) = one("");
+    let (machines, mut node) = one("--admin client,app");
     let renew = |old: &str| {
         machines.copy("cluster/app", &format!("cluster/{old}"));
         machines.place.ok("certs renew --authority cluster --client app");
@@ -89,7 +89,7 @@ fn foreign_certificate_counts_only_on_the_etcd_port_and_until_it_is_revoked() {
     if skips_without("curl") {
         return;
     }
-    let machines = Machines::with_founders(1, "");
+    let machines = Machines::with_founders(1, "--admin *");
     let (place, names) = (&machines.place, ["one", "two", "three"]);
     place.ok("init-cluster --founders 127.0.0.1:1 --out other --clients one,two,three");
     let mapping = names.map(|name| {
@@ -129,7 +129,7 @@ fn old_and_new_files_work_during_a_rotation() {
     if skips_without("curl") {
         return;
     }
-    let (machines, _node) = one("");
+    let (machines, _node) = one("--admin client,app");
     for old in ["first", "second"] {
         machines.copy("cluster/app", old);
         let old = format!("../{old}");
@@ -178,13 +178,54 @@ fn services_rule_and_hashed_tokens_come_from_init_cluster_and_outlast_a_restore(
         Ended::of(machines.line("backup list cluster/node/saved")).out.contains("timeline")
     });
     machines.place.ok("restore cluster/node/saved --driver raft --data-dir cluster/node/data");
-    machines.place.ok("init-cluster --from cluster/node/data --founders 127.0.0.1:1 --out next");
+    machines.place.ok("certs new-token shop --tokens cluster/node/tokens");
+    let (tokens, grow) =
+        (read("cluster/node/tokens"), "--from cluster/node/data --founders 127.0.0.1:1 --out next");
+    let grown = Ended::of(machines.line(&format!("init-cluster --clients ops {grow}")));
+    assert!(
+        grown.err.contains("only client keeps its access; these lose theirs: ops, shop"),
+        "{grown:?}"
+    );
+    assert!(read("next/node/secret.key").contains("\nadmin: client\n"));
     let settings = read("next/node/node.toml");
     assert!(
-        [":7480", ":2379", "saved-", "admin", "tcp"].iter().all(|it| settings.contains(it)),
+        [":7480", ":2379", "saved-", "tcp"].iter().all(|it| settings.contains(it)),
         "{settings}"
     );
     assert_eq!(read("next/node/tokens"), tokens);
+}
+
+#[test]
+fn new_secrets_keep_the_administrators_of_the_old_one_or_their_absence() {
+    for line in ["admin: client\n", "admin: ada,bob\n", ""] {
+        let place = Machines::with_founders(1, "").place;
+        let file = place.path("cluster/node/secret.key");
+        let read = || fs::read_to_string(&file).unwrap();
+        assert!(read().contains("admin: client\n"));
+        fs::write(&file, read().replace("admin: client\n", line)).unwrap();
+        for command in ["new-secret", "rotate"] {
+            place.ok(&format!("certs {command} --authority cluster"));
+            let found =
+                read().lines().find(|it| it.starts_with("admin:")).map(|it| format!("{it}\n"));
+            assert_eq!(found.unwrap_or_default(), line, "{command}");
+        }
+    }
+}
+
+/// These are the files that `init-cluster --admin client` of 0.1.5 has written.
+#[test]
+fn administrator_that_the_secret_does_not_name_is_stored_for_nodes_without_the_setting() {
+    let machines = Machines::with_founders(1, "--clients client,app");
+    let file = machines.place.path("cluster/node/secret.key");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("admin: client\n", "")).unwrap();
+    let mut command = machines.command("a", 0);
+    command.env("QUORATE_CLUSTER_ADMIN", "client");
+    let mut node = Process::spawn(command);
+    node.wait_for("is ready");
+    assert!(machines.ok("access list").ends_with(": 1 rule\nrule   client  *  admin\n"));
+    node.kill();
+    let _node = machines.ready("a", 0);
+    assert_eq!(machines.run("app", "kv put a/b k v --within 1m").code, 5);
 }
 
 #[test]

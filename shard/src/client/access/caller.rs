@@ -17,6 +17,8 @@ use quorate_replicator::{
 
 use super::subscriber::Subscriber;
 use crate::Shards;
+use crate::access::DefaultRules;
+use crate::access::policy::Policy;
 use crate::access::principal::{self, ROOT};
 use crate::access::right::Right;
 use crate::access::wire::{Attributed, is_change, operation_of};
@@ -56,6 +58,7 @@ impl From<Failure> for ProposeError {
 ///
 /// - Proposals carry the principal's name once a policy exists, and the state machine checks them.
 ///   Where members may lie, clients add and sign the name themselves.
+/// - In a group without rules, the node checks proposals against its default rules.
 /// - [`decision`](Backend::decision) withholds replies, since it cannot tell whose they are.
 ///   Proposing the frame again returns the reply to its owner.
 /// - Subscriptions deliver only the frames that the principal may watch.
@@ -69,6 +72,8 @@ pub struct Caller {
     principal: Arc<str>,
     /// Whether the caller is the program that embeds the node.
     is_embedded: bool,
+    /// The default rules of the node, unless they give the principal all rights.
+    restriction: Option<DefaultRules>,
     /// Whether other nodes believe this node about the name of a principal.
     is_believed: OnceLock<bool>,
 }
@@ -81,6 +86,10 @@ impl Caller {
             shards: shards.clone(),
             principal: principal.into(),
             is_embedded: false,
+            restriction: shards
+                .default_rules()
+                .filter(|it| !it.is_administrator(principal))
+                .cloned(),
             is_believed: OnceLock::new(),
         }
     }
@@ -177,6 +186,7 @@ impl Caller {
     /// Returns the frame as it enters the log.
     fn prepare(&self, frame: &Frame) -> Result<Frame, Failure> {
         let name = self.principal();
+        self.check_default_rules(&frame.shard).map_err(Failure::Denied)?;
         if let Some(group) = frame.shard.address()
             && self.shards.policies.of(group).version() == 0
         {
@@ -205,6 +215,18 @@ impl Caller {
             FrameRole::OpenSession | FrameRole::CloseSession => {}
         }
         Ok(frame.clone())
+    }
+
+    /// Refuses a write that no stored rule will check, unless the default rules allow it.
+    fn check_default_rules(&self, shard: &ShardKey) -> Result<(), Denial> {
+        let Some(rules) = &self.restriction else { return Ok(()) };
+        // An addressed frame is applied under the policy of the group that it names.
+        let addressed = shard.address().map(|group| self.shards.policies.of(group));
+        if self.shards.policy(shard).is_enforced() && addressed.is_none_or(|it| it.is_enforced()) {
+            return Ok(());
+        }
+        let may_write = |policy: &Policy| policy.check(&self.principal, Right::Write, shard);
+        rules.check(&self.principal, may_write)
     }
 
     /// Adds the name of the principal to a frame, if the other nodes would believe it.
@@ -320,7 +342,9 @@ impl Backend for Caller {
     ) -> Result<Decision, ReadError> {
         let decision = self.backend.decision(shard, id, within).await?;
         let policy = self.shards.policy(shard);
-        if policy.allows_all(&self.principal, Right::Admin) {
+        if self.check_default_rules(shard).is_err() {
+            Err(ReadError::Forgotten)
+        } else if policy.allows_all(&self.principal, Right::Admin) {
             Ok(decision)
         } else if policy.allows(&self.principal, Right::Write, shard) {
             Ok(without_reply(decision))

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_replicator::limits::SYSTEM_ORG;
 use quorate_replicator::{Consistency, ShardKey};
 use serde::{Deserialize, Serialize};
 
+use super::org_batch::ask_server;
 use super::reads::{KvReadError, OrgReadOptions, ReadOptions, Reads};
 use super::{Kv, read_query_answer};
 use crate::envelope;
@@ -70,18 +70,13 @@ impl Kv {
         org: Option<&str>,
         within: Duration,
     ) -> Result<BTreeMap<String, ExtensionUse>, KvReadError> {
-        let any = ShardKey::new(SYSTEM_ORG, "orgs").expect("both names are valid");
-        let (reads, options) = (&**self.reads(), ReadOptions::default().within(within));
+        let reads = &**self.reads();
         let mut request = Request { only_org: org.map(String::from), after: None };
         let mut total = Uses::new();
         loop {
             let query = envelope::encode_op(EXTENSIONS_IN_USE, &request);
-            let answer = reads.query(&any, query, options).await;
-            let (uses, next) = match answer.and_then(|answer| read_query_answer(&answer)) {
-                // Only a server knows the query.
-                Err(KvReadError::Refused(_)) => collect(reads, &request, within).await?,
-                answer => answer?,
-            };
+            let collected = collect(reads, &request, within);
+            let (uses, next) = ask_server(reads, query, within, collected).await?;
             uses.into_iter().for_each(|(name, found)| add(&mut total, name, found));
             request.after = next;
             if request.after.is_none() {

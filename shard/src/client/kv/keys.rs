@@ -302,14 +302,13 @@ impl Kv {
         revision: u64,
         options: ReadOptions,
     ) -> Result<Option<Page>, KvReadError> {
-        let page = self.scan(shard, scan, options).await?;
-        if page.revision == revision {
-            return Ok(Some(page));
-        }
         let query = crate::envelope::encode_op(crate::kv::kind::SCAN_AT, &(scan, revision));
         let answer = self.reads.query(shard, query, options).await;
         match answer.and_then(|answer| super::read_query_answer(&answer)) {
-            Err(KvReadError::Refused(_)) => Ok(None),
+            Err(error) if error.is_unknown_query() => {
+                Ok(Some(self.scan(shard, scan, options).await?)
+                    .filter(|it| it.revision == revision))
+            }
             page => page,
         }
     }

@@ -12,9 +12,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::reads::{KvReadError, OrgReadOptions, ReadOptions, Reads};
-use super::{Kv, in_use, read_query_answer};
+use super::{Kv, read_query_answer};
 use crate::envelope;
-use crate::kv::kind::{EXTENSIONS_IN_USE, NAMESPACES_OF_ORGS, SCAN_ORGS};
+use crate::kv::kind::{NAMESPACES_OF_ORGS, SCAN_ORGS};
 use crate::kv::page::{NamespacePage, OrgPage, Scan};
 use crate::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 
@@ -39,50 +39,31 @@ impl Kv {
     }
 }
 
-/// For servers: answers a query across organisations from `reads`, which checks the rights for
-/// each of them. Passes any other query on to `reads`.
-///
-/// # Errors
-///
-/// As `reads`.
-#[doc(hidden)]
-pub async fn answer_query(
-    reads: &dyn Reads,
-    shard: &ShardKey,
-    query: Bytes,
-    options: ReadOptions,
-) -> Result<Bytes, KvReadError> {
-    match envelope::open_op(&query) {
-        Ok((SCAN_ORGS, body)) => answer::<OrgPage>(reads, body, options.within).await,
-        Ok((NAMESPACES_OF_ORGS, body)) => {
-            answer::<NamespacePage>(reads, body, options.within).await
-        }
-        Ok((EXTENSIONS_IN_USE, body)) => {
-            let request = envelope::decode_body(body).map_err(KvReadError::Refused)?;
-            Ok(envelope::encode_answer(&in_use::collect(reads, &request, options.within).await?))
-        }
-        _ => reads.query(shard, query, options).await,
-    }
-}
-
 pub(super) async fn request<P: FirstPage>(
     reads: &dyn Reads,
     after: Option<&str>,
     within: Duration,
 ) -> Result<Batch<P>, KvReadError> {
+    let collected = collect(reads, after, Consistency::Linearizable, within, within);
+    ask_server(reads, envelope::encode_op(P::KIND, &(after,)), within, collected).await
+}
+
+/// Sends a query that only a server knows. In an embedded program, `collected` gives the answer.
+pub(super) async fn ask_server<T: DeserializeOwned>(
+    reads: &dyn Reads,
+    query: Bytes,
+    within: Duration,
+    collected: impl Future<Output = Result<T, KvReadError>>,
+) -> Result<T, KvReadError> {
     let any = ShardKey::new(SYSTEM_ORG, "orgs").expect("both names are valid");
-    let query = envelope::encode_op(P::KIND, &(after,));
     let answer = reads.query(&any, query, ReadOptions::default().within(within)).await;
     match answer.and_then(|answer| read_query_answer(&answer)) {
-        // Only a server knows the query.
-        Err(KvReadError::Refused(_)) => {
-            collect(reads, after, Consistency::Linearizable, within, within).await
-        }
-        batch => batch,
+        Err(KvReadError::Refused(_)) => collected.await,
+        answer => answer,
     }
 }
 
-async fn answer<P: FirstPage>(
+pub(super) async fn answer<P: FirstPage>(
     reads: &dyn Reads,
     body: &[u8],
     within: Duration,

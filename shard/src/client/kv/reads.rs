@@ -167,6 +167,11 @@ pub enum KvReadError {
 }
 
 impl KvReadError {
+    /// Returns whether the node does not know the kind of a query, as an older one may not.
+    pub const fn is_unknown_query(&self) -> bool {
+        matches!(self, Self::Refused(Refusal::UnknownKind { .. }))
+    }
+
     /// Returns the denial, if the [access policy](crate::access) refused the read.
     pub fn denial(&self) -> Option<Denial> {
         match self {

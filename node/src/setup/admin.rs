@@ -1,0 +1,59 @@
+//! The administrators of a new cluster.
+
+use std::collections::BTreeSet;
+
+use quorate::access::{DefaultRules, EVERYONE};
+use quorate_setup::Cluster;
+
+use crate::exit::Failure;
+use crate::setup::arguments::InitClusterArgs;
+use crate::setup::cluster::services::Services;
+
+/// Returns the value of `cluster.admin` that the options ask for.
+///
+/// # Errors
+///
+/// A name is invalid, or no client of the cluster would be an administrator.
+pub(super) fn chosen(
+    InitClusterArgs { admin, clients, .. }: &InitClusterArgs,
+) -> Result<String, Failure> {
+    let Some(admin) = admin else { return Ok(clients.first().cloned().unwrap_or_default()) };
+    let rules = DefaultRules::new(names(admin), false);
+    let rules = rules.map_err(|error| Failure::usage(format!("--admin: {error}")))?;
+    if !clients.iter().any(|client| rules.is_administrator(client)) {
+        return Err(Failure::usage(format!("--admin {admin} must name one of --clients")));
+    }
+    Ok(admin.clone())
+}
+
+/// Says which principals have rights, and which have none. Returns `None` if all have.
+pub(super) fn describe(
+    cluster: &Cluster,
+    arguments: &InitClusterArgs,
+    services: Option<&Services>,
+) -> Option<String> {
+    let (setting, others) = services.map(Services::principals).unwrap_or_default();
+    let admin = if setting.is_empty() { &cluster.admin } else { &setting };
+    if names(admin).any(|name| name == EVERYONE) {
+        return None;
+    }
+    let lacks_rights = |other: &&str| names(admin).all(|name| name != *other);
+    let others = arguments.clients.iter().chain(&others).map(String::as_str).filter(lacks_rights);
+    let others = Vec::from_iter(BTreeSet::from_iter(others));
+    let is_grown = arguments.from.is_some();
+    let mut text = match is_grown {
+        true => format!("unless the data has access rules, only {admin} keeps its access"),
+        false => format!("until the first access rule, only {admin} has rights"),
+    };
+    let verb = if is_grown { "lose theirs" } else { "have none" };
+    match &others[..] {
+        [] if !is_grown => return None,
+        [] => text += &format!("; all other clients and tokens {verb}"),
+        others => text += &format!("; these {verb}: {}", others.join(", ")),
+    }
+    Some(text + "; list them in --admin, or see docs/access.md\n")
+}
+
+fn names(setting: &str) -> impl Iterator<Item = &str> {
+    setting.split(',').map(str::trim)
+}

@@ -1,0 +1,83 @@
+//! The rules that a node enforces while its cluster has none.
+
+use std::sync::Arc;
+
+use quorate_replicator::frozen_text::DEFAULT_RULES;
+
+use super::policy::Policy;
+use super::policy_error::PolicyError;
+use super::principal::{EVERYONE, ROOT};
+use super::right::Right;
+use crate::envelope::denial::Denial;
+
+/// The rights of clients in a group whose policy has no rule.
+///
+/// They come from the node's settings, and are not replicated. The node checks them before it
+/// proposes or reads, so they change nothing that the state machine answers.
+#[derive(Clone, Debug)]
+pub struct DefaultRules {
+    policy: Arc<Policy>,
+    can_grant: bool,
+}
+
+impl DefaultRules {
+    /// Gives `administrators` all rights, and other principals none. `can_grant` says whether a
+    /// plain `access grant` works in this cluster, so that a denial may advise it.
+    ///
+    /// # Errors
+    ///
+    /// A name is invalid.
+    pub fn new<'a>(
+        administrators: impl IntoIterator<Item = &'a str>,
+        can_grant: bool,
+    ) -> Result<Self, PolicyError> {
+        let mut policy = Policy::default();
+        for name in administrators {
+            policy.grant(name, "*".parse()?, &[Right::Admin])?;
+        }
+        Ok(Self { policy: Arc::new(policy), can_grant })
+    }
+
+    /// Also lets every principal monitor the nodes.
+    #[must_use]
+    pub fn with_monitoring(mut self) -> Self {
+        let policy = Arc::make_mut(&mut self.policy);
+        let status = "quorate/status".parse();
+        let granted = status.and_then(|status| policy.grant(EVERYONE, status, &[Right::Read]));
+        granted.expect("the rule is valid");
+        self
+    }
+
+    /// Returns the rules.
+    pub const fn policy(&self) -> &Arc<Policy> {
+        &self.policy
+    }
+
+    /// Returns whether `principal` has all rights.
+    pub fn is_administrator(&self, principal: &str) -> bool {
+        principal == ROOT || self.policy.allows_all(principal, Right::Admin)
+    }
+
+    /// Runs `check` on the rules. A denial also tells `principal` how to get its rights.
+    ///
+    /// # Errors
+    ///
+    /// `check` fails.
+    pub fn check(
+        &self,
+        principal: &str,
+        check: impl FnOnce(&Policy) -> Result<(), Denial>,
+    ) -> Result<(), Denial> {
+        check(&self.policy).map_err(|mut denial| {
+            denial.message += DEFAULT_RULES;
+            denial.message += &match self.can_grant {
+                true => format!(
+                    "an administrator can run `quorate access grant {principal} 'ORG/*' \
+                     read,write,watch`"
+                ),
+                false => format!("add {principal} to that setting on each node, and restart it"),
+            };
+            denial
+        })
+    }
+}

@@ -1,0 +1,37 @@
+//! The queries that a server answers with many reads.
+
+use bytes::Bytes;
+use quorate_replicator::ShardKey;
+
+use super::in_use;
+use super::org_batch::answer;
+use super::reads::{KvReadError, ReadOptions, Reads};
+use crate::envelope;
+use crate::kv::kind::{EXTENSIONS_IN_USE, NAMESPACES_OF_ORGS, SCAN_ORGS};
+use crate::kv::page::{NamespacePage, OrgPage};
+
+/// For servers: answers a query across organisations from `reads`, which checks the rights for
+/// each of them. Passes any other query on to `reads`.
+///
+/// # Errors
+///
+/// As `reads`.
+#[doc(hidden)]
+pub async fn answer_query(
+    reads: &dyn Reads,
+    shard: &ShardKey,
+    query: Bytes,
+    options: ReadOptions,
+) -> Result<Bytes, KvReadError> {
+    match envelope::open_op(&query) {
+        Ok((SCAN_ORGS, body)) => answer::<OrgPage>(reads, body, options.within).await,
+        Ok((NAMESPACES_OF_ORGS, body)) => {
+            answer::<NamespacePage>(reads, body, options.within).await
+        }
+        Ok((EXTENSIONS_IN_USE, body)) => {
+            let request = envelope::decode_body(body).map_err(KvReadError::Refused)?;
+            Ok(envelope::encode_answer(&in_use::collect(reads, &request, options.within).await?))
+        }
+        _ => reads.query(shard, query, options).await,
+    }
+}
