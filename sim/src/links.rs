@@ -101,6 +101,7 @@ impl Plan {
         let (writers, calls, call_bytes) = match case {
             SlowFollower => (8, 5, MB),
             Groups(_) | Scattered | Returning => [(8, 1, MB), (40, 3, MB / 10)][rng.usize(..2)],
+            Confirmed if seed.is_multiple_of(5) => (8, 2, MB),
             _ => (rng.u8(1..=4), 2, MB),
         };
         Self {

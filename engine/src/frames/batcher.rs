@@ -429,8 +429,8 @@ mod tests {
     #[test]
     fn engine_learns_which_nodes_forwarded_the_frames_of_a_batch() {
         let mut harness = Harness::new();
-        harness.pool.add_copies(vec![frame(1), frame(2)], node(2), None, LATER, Now::ZERO);
-        harness.pool.add_copies(vec![frame(3)], node(3), None, LATER, Now::ZERO);
+        harness.pool.add_copies(vec![frame(1), frame(2)], (node(2), false), None, LATER, Now::ZERO);
+        harness.pool.add_copies(vec![frame(3)], (node(3), false), None, LATER, Now::ZERO);
         assert!(harness.propose(Now::ZERO, 4..=4));
         let forwarders: Vec<_> = harness.forwarders.try_iter().collect();
         assert_eq!(forwarders, [(placed(1, 0), node(2)), (placed(1, 0), node(3))]);

@@ -17,7 +17,8 @@
 //!    receiver can make a frame accepted.
 //! 2. Frames are proposed in the order in which they were forwarded. The receiver accepts only the
 //!    next forward of a stream. A retransmission starts a new stream at the oldest outstanding
-//!    frame. Frames that are decided twice as a result are applied once.
+//!    frame. Frames that are decided twice as a result are applied once. On a slow link, a small
+//!    write may pass those of other sessions if its forward has only whole calls.
 //! 3. The frames of one call may span several forwards, and all parts expire together at the
 //!    receiver. If the first part expired earlier, the second part would be proposed first.
 //! 4. A Byzantine node can fill only its own share of another node's memory, and only for a limited
@@ -59,13 +60,14 @@ pub(crate) const HELD_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 /// retransmits stalled frames much earlier.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Returns the head of a forwarded batch. It has only the index that the sender applies next, which
-/// is 0 in the forwards of releases before 0.1.4. The proposer encodes the frames again.
-const fn head(next_index: Index) -> BatchHead {
-    BatchHead {
-        log_time: LogTime::ZERO,
-        witness: HistoryHash { index: next_index, history: [0; 32] },
-    }
+/// Stands in the head of a forward that has only whole calls. Release 0.1.5 ignores it.
+const WHOLE_CALLS: [u8; 32] = [1; 32];
+
+/// Returns the head of a forwarded batch. Its index is the one that the sender applies next. The
+/// proposer encodes the frames again.
+const fn head(next_index: Index, has_whole_calls: bool) -> BatchHead {
+    let history = if has_whole_calls { WHOLE_CALLS } else { [0; 32] };
+    BatchHead { log_time: LogTime::ZERO, witness: HistoryHash { index: next_index, history } }
 }
 
 /// Sends this node's frames to the proposer, and receives the frames of other nodes.
@@ -159,8 +161,10 @@ impl Forwarder {
         self.outgoing.set_bytes(pool.forwarded_bytes(), pool.share.rivals.groups);
         let probe = self.outgoing.probe(now);
         if let Some((stream, number)) = probe {
-            let (batch, within) =
-                (self.encoder.encode(legacy::FIRST, &head(0), None, [].iter()), Duration::ZERO);
+            let (batch, within) = (
+                self.encoder.encode(legacy::FIRST, &head(0, false), None, [].iter()),
+                Duration::ZERO,
+            );
             sends.push(Sent::to_one(
                 to[0],
                 Packet::Forward(Forward { stream, number, within, batch }),
@@ -181,18 +185,19 @@ impl Forwarder {
     }
 
     fn fill_window(&mut self, now: Now, pool: &mut Pool, sends: &mut Vec<Sent>) {
-        while pool.has_idle()
-            && self.outgoing.may_send(now)
-            && pool.forwarded_bytes() < pool.pace.window_bytes().min(WINDOW_BYTES)
-        {
-            let frames = pool.take_batch(Lane::Forwards, |_, _| false);
+        while pool.has_idle() && self.outgoing.may_send(now) {
+            let is_full = pool.forwarded_bytes() >= pool.pace.window_bytes().min(WINDOW_BYTES);
+            let mut frames = pool.take_passing(is_full);
+            if frames.is_empty() && !is_full {
+                frames = pool.take_batch(Lane::Forwards, |_, _| false);
+            }
             if frames.is_empty() {
                 break;
             }
             let Some(deadline) = pool.deadline(&frames) else { continue };
             let batch = self.encoder.encode(
                 legacy::FIRST,
-                &head(self.next_index),
+                &head(self.next_index, pool.are_whole_calls(&frames)),
                 None,
                 frames.iter().map(Pending::frame),
             );
@@ -222,7 +227,7 @@ impl Forwarder {
             let Some(deadline) = pool.deadline(frames.iter().copied()) else { continue };
             let batch = self.encoder.encode(
                 legacy::FIRST,
-                &head(self.next_index),
+                &head(self.next_index, false),
                 None,
                 frames.into_iter().map(Pending::frame),
             );
@@ -282,6 +287,7 @@ impl Forwarder {
     ) -> Option<Sent> {
         let Forward { stream, number, within, .. } = *forward;
         let frames = self.unpack(from, forward, intake, tag);
+        let may_pass = frames.as_ref().is_ok_and(|it| it.head.witness.history == WHOLE_CALLS);
         let frames = match frames.and_then(|frames| admit(frames, pool.load(Some(from)))) {
             Ok(frames) => frames,
             Err(why) => {
@@ -295,7 +301,8 @@ impl Forwarder {
         };
         let previous = self.incoming.before(from, number, first.frame.id.session);
         let session = last.frame.id.session;
-        let call = pool.add_copies(frames, from, previous, now + within.min(HOLD_TIME_MAX), now);
+        let until = now + within.min(HOLD_TIME_MAX);
+        let call = pool.add_copies(frames, (from, may_pass), previous, until, now);
         if intake == Intake::Propose {
             pool.adopt_copies();
         }

@@ -70,7 +70,8 @@ pub(crate) struct Pool {
     sample: Option<(Dispatch, Sample)>,
     /// The size of the last batch that was taken.
     taken_bytes: usize,
-    /// Whether the last batch has left out a frame that is too large to share it.
+    /// Whether the last batch may have had only promoted writes, because the next frame was too
+    /// large to share it. That frame then goes first.
     is_large_next: bool,
     forwards: Forwards,
     copies: Copies,
@@ -206,10 +207,12 @@ impl Pool {
 
     /// Holds copies of frames forwarded by `from` until `until`. They join the call `previous` if
     /// it is still pending. Returns the call that now holds the last frame.
+    ///
+    /// `from` comes with whether the frames are [whole calls](Self::are_whole_calls).
     pub(crate) fn add_copies(
         &mut self,
         frames: Vec<HashedFrame>,
-        from: NodeId,
+        from: (NodeId, bool),
         previous: Option<CallId>,
         until: Now,
         now: Now,
@@ -263,17 +266,41 @@ impl Pool {
     pub(crate) fn take_batch(
         &mut self,
         lane: Lane,
-        mut is_harmful: impl FnMut(&Frame, bool) -> bool,
+        is_harmful: impl FnMut(&Frame, bool) -> bool,
     ) -> Vec<Pending> {
-        let full = self.pace.bytes();
-        let mut admitted = match self.share.rivals.bytes[lane as usize] {
+        let admitted = match self.share.rivals.bytes[lane as usize] {
             0 => usize::MAX,
             _ => self.share.admit((lane, self.undecided_bytes(lane)), &mut self.idle, &self.pace),
         };
         let is_open = admitted == usize::MAX;
         if is_open && self.pace.is_limited() && self.has_backlog() && !self.is_large_next {
-            turns::promote_small(&mut self.idle, full / 2);
+            turns::promote_small(&mut self.idle, self.pace.bytes() / 2);
         }
+        self.take_front(lane, admitted, is_harmful)
+    }
+
+    /// Takes the small writes for a forward of their own, if large ones wait or the window
+    /// `is_full`. The proposer may have a whole backlog to decide before those large writes.
+    pub(crate) fn take_passing(&mut self, is_full: bool) -> Vec<Pending> {
+        let is_large = |it: &Pending| cost(it.frame()) >= SMALL_BYTES || it.waiter.slot > 0;
+        if !self.pace.is_limited()
+            || !is_full && !self.idle.iter().any(is_large)
+            || self.forwards.bytes_below(SMALL_BYTES) >= SMALL_BYTES
+        {
+            return Vec::new();
+        }
+        let admitted = turns::promote_small(&mut self.idle, SMALL_BYTES / 2);
+        self.take_front(Lane::Forwards, admitted, |_, _| false)
+    }
+
+    /// Takes a batch from the first `admitted` idle frames.
+    fn take_front(
+        &mut self,
+        lane: Lane,
+        mut admitted: usize,
+        mut is_harmful: impl FnMut(&Frame, bool) -> bool,
+    ) -> Vec<Pending> {
+        let full = self.pace.bytes();
         self.is_large_next = false;
         let mut batch = Vec::new();
         // The first `chosen` idle frames belong to the batch. Frames are large, so they move last.
@@ -290,7 +317,7 @@ impl Pool {
                 || runs + signed > BATCH_RUNS_MAX
                 || (frames > 0 && bytes + cost > BATCH_BYTES_MAX)
             {
-                self.is_large_next = bytes < full;
+                self.is_large_next = bytes <= full / 2;
                 break;
             }
             let is_wanted = |it: &Pending| self.waiters.is_wanted(it);
@@ -522,6 +549,12 @@ impl Pool {
         pending.iter().all(|it| {
             !it.waiter.is_released && self.waiters.calls.frames(it.waiter.call) == Some(1)
         })
+    }
+
+    /// Returns whether `pending` has all frames of each of its calls.
+    pub(crate) fn are_whole_calls(&self, pending: &[Pending]) -> bool {
+        let mut calls = pending.chunk_by(|one, next| one.waiter.call == next.waiter.call);
+        calls.all(|frames| self.waiters.calls.frames(frames[0].waiter.call) == Some(frames.len()))
     }
 
     /// Fails the waiters of the refused forward `number`.
@@ -782,7 +815,7 @@ mod tests {
     fn copies_are_held_once_and_count_against_their_sender_until_they_expire() {
         let mut pool = Pool::default();
         for from in [node(2), node(3)] {
-            pool.add_copies(vec![frame(1)], from, None, LATER, Now::ZERO);
+            pool.add_copies(vec![frame(1)], (from, false), None, LATER, Now::ZERO);
         }
         assert_eq!([None, Some(node(2)), Some(node(3))].map(|it| pool.load(it).frames), [0, 1, 0]);
         assert_eq!(pool.expire(LATER, &mut Vec::new()), 0, "no local call timed out");

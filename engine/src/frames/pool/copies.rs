@@ -25,7 +25,7 @@ impl Copies {
     pub(super) fn add(
         &mut self,
         frames: Vec<HashedFrame>,
-        from: NodeId,
+        (from, may_pass): (NodeId, bool),
         call: CallId,
         now: Now,
         waiters: &mut Waiters,
@@ -47,6 +47,7 @@ impl Copies {
             holder = call;
             for hashed in run {
                 let mut pending = waiters.track(detached(hashed), Some(from), call, 0);
+                pending.waiter.may_pass = may_pass;
                 waiters.release(&mut pending);
                 self.queue.push_back((now, pending));
             }

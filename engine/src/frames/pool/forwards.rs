@@ -53,6 +53,11 @@ impl Forwards {
         self.queue.iter().map(|forwarded| forwarded.bytes).sum()
     }
 
+    /// Returns the size of the undecided forwards that are smaller than `bytes`.
+    pub(super) fn bytes_below(&self, bytes: usize) -> usize {
+        self.queue.iter().filter(|it| it.left > 0 && it.bytes < bytes).map(|it| it.bytes).sum()
+    }
+
     /// Returns the number of the oldest forward.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.queue.front().map(|oldest| oldest.number)

@@ -36,4 +36,6 @@ pub(crate) struct Waiter {
     pub(super) arrival: u32,
     /// Whether the frame was forwarded or its batch was released.
     pub(super) is_released: bool,
+    /// Whether the frame came in a forward that had only whole calls.
+    pub(super) may_pass: bool,
 }

@@ -1,6 +1,7 @@
 //! Lets small writes pass a backlog of large ones.
 //!
-//! The frames of one session, of one call, and of one forwarding node keep their order.
+//! The frames of one session, and of one call, keep their order. A forward that may continue a call
+//! stays behind all earlier forwards of its node.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -21,8 +22,8 @@ pub(super) fn promote_small(idle: &mut VecDeque<Pending>, mut room: usize) -> us
         let length = first.frame().run().min(rest.len());
         let bytes: usize = rest.range(..length).map(|it| cost(it.frame())).sum();
         let waiting = sessions.entry(first.frame().id.session).or_insert(0);
-        let is_behind =
-            calls.contains(&first.waiter.call) || first.from.is_some_and(|it| nodes.contains(&it));
+        let is_behind = calls.contains(&first.waiter.call)
+            || first.from.is_some_and(|it| nodes.contains(&it) && !first.waiter.may_pass);
         if *waiting <= SESSION_BYTES_MAX && bytes <= room && !is_behind {
             room -= bytes;
             idle.extend(rest.drain(..length));

@@ -69,7 +69,8 @@ impl Waiters {
     ) -> Pending {
         self.loads.add(&hashed.frame, from);
         self.arrivals = self.arrivals.wrapping_add(1);
-        let waiter = Waiter { call, slot, arrival: self.arrivals, is_released: false };
+        let waiter =
+            Waiter { call, slot, arrival: self.arrivals, is_released: false, may_pass: false };
         Pending { hashed, waiter, from }
     }
 

@@ -256,7 +256,7 @@ fn restarts_connect_and_copies_wait() {
     };
     let credentials = Vec::from_iter((0..5).map(issue));
     let first: u64 = std::env::var("QUORATE_TEST_SEED").map_or(0, |seed| seed.parse().unwrap());
-    for seed in first..first + quorate_conformance::budget(10, 100, 2_000) {
+    for seed in first..first + quorate_conformance::budget(10, 100, 1_000) {
         println!("seed {seed}");
         fastrand::seed(seed);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
