@@ -405,8 +405,9 @@ impl ProblemKind {
                  \"*\"."
             }
             Self::NodeRunsTwice => {
-                "Stop the process that waits, and do not start it with that data again. It would \
-                 take over, with older data, when the connected process stops."
+                "Stop the process that waits, and do not start it with that data again, which may \
+                 lack acknowledged writes. To move the node there, stop the other process too, and \
+                 proceed as after a lost disk."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

@@ -423,7 +423,7 @@ fn mistakes_with_nodes_and_directories_are_reported() {
     mistakes.logged(
         "two nodes with one number",
         &line,
-        "is connected to another process of n2",
+        "has seen another process of n2 run",
         "Stop the process that waits",
     );
     second.kill();

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use crate::admission::AdmissionDecision;
 use crate::certificate::Certified;
 use crate::codec::{Decoder, FrameError, Kind};
-use crate::contact::HelloOutcome;
+use crate::contact::{HelloOutcome, Refusal};
 use crate::frame_stream::StreamError;
 use crate::hello::{ClientHello, Hello, greeted};
 use crate::link::serve;
@@ -252,7 +252,9 @@ fn greet_peer(
     let from = connection.remote_address();
     let greeted = peer.link(
         connection,
-        |contact, active| (contact.greeted(node.now(), &theirs, from, active), contact.attempt()),
+        |contact, active| {
+            (contact.greeted(node.now(), &theirs, from, active, &node.limits), contact.attempt())
+        },
         |(greeted, _)| {
             if let HelloOutcome::Accept(number) = greeted { Some(*number) } else { None }
         },
@@ -268,7 +270,11 @@ fn greet_peer(
             connection.close(CloseCode::Stale, &format!("{id} is already connected"));
             return Err(None);
         }
-        (HelloOutcome::Taken(active), _) => {
+        (HelloOutcome::Taken(active, Refusal::Duplicate), _) => {
+            let reason = format!("another process of {id} runs, and is connected from {active}");
+            return Err(reject(connection, CloseCode::Duplicate, reason));
+        }
+        (HelloOutcome::Taken(active, Refusal::Taken), _) => {
             let reason = format!(
                 "another process of {id} is connected from {active}; if it has crashed, its \
                  connection ends within {:?}",

@@ -16,6 +16,9 @@ use crate::{CredentialError, Identity, Secret, Subject, certificate, files, pem}
 const FOUNDERS: &str = "founders:";
 const FOUND_UNTIL: &str = "found-until:";
 const ADMIN: &str = "admin:";
+/// Follows the founders if there is an administrator. Release 0.1.5 then refuses the secret; it
+/// would otherwise ignore the administrator, and give all rights to every client.
+const NEEDS_RELEASE: &str = " (needs quorate 0.2)";
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
 
@@ -108,7 +111,8 @@ impl ClusterSecret {
     pub fn parse(text: &Secret) -> Result<Self, CredentialError> {
         let (admin, text) = (Self::admin_in(text), &tidy(text));
         let mut secret = Self { admin, ..Self::parse_keys(text)? };
-        let founders = value(text, FOUNDERS).unwrap_or_default().split(',').map(str::trim);
+        let founders = value(text, FOUNDERS).unwrap_or_default();
+        let founders = founders.trim_end_matches(NEEDS_RELEASE.trim()).split(',').map(str::trim);
         secret.founders = founders.filter(|it| !it.is_empty()).map(Into::into).collect();
         check_founders(&secret.founders)?;
         let until = value(text, FOUND_UNTIL).map(humantime::parse_rfc3339);
@@ -163,9 +167,10 @@ impl ClusterSecret {
     pub fn text(&self) -> Secret {
         let mut text = format!(
             "The secret of the quorate cluster {}.\n\
-             Anyone who has it can run a node, and a node sees all data.\n\n{FOUNDERS} {}\n",
+             Anyone who has it can run a node, and a node sees all data.\n\n{FOUNDERS} {}{}\n",
             self.cluster,
-            self.founders.join(",")
+            self.founders.join(","),
+            if matches!(&*self.admin, "" | "*") { "" } else { NEEDS_RELEASE }
         );
         if let Some(until) = self.found_until {
             writeln!(text, "{FOUND_UNTIL} {}", humantime::format_rfc3339_seconds(until))

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use quorate_replicator::NodeId;
 
+use crate::Limits;
 use crate::hello::Hello;
 
 /// How long the dial of the lower node id has priority.
@@ -36,21 +37,26 @@ pub(crate) struct Contact {
     linked: Option<Linked>,
     /// The number of connections established so far.
     generation: u64,
-    /// The peer's refusals of this process, if the last dial has ended with one.
-    refused: Option<Wait>,
+    /// The peer's refusal of this process, if the last dial has ended with one.
+    refused: Option<Refusal>,
 }
 
-/// The first and the last refusal of a process that waits for another process of its node.
+/// Why a process does not get the connection that another process of its node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wait {
-    pub(crate) first: Duration,
-    pub(crate) last: Duration,
+pub(crate) enum Refusal {
+    /// The other process may have crashed.
+    Taken,
+    /// The other process still runs.
+    Duplicate,
 }
 
-impl Wait {
-    fn extend(earlier: Option<Self>, now: Duration) -> Self {
-        Self { first: earlier.map_or(now, |earlier| earlier.first), last: now }
-    }
+/// What the protocol knows about the active connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Active {
+    /// The present remote address, which a NAT can change.
+    pub(crate) from: SocketAddr,
+    /// A number that grows whenever data arrives.
+    pub(crate) arrived: u64,
 }
 
 /// The dial in flight.
@@ -77,7 +83,27 @@ struct Linked {
 pub(crate) struct Rival {
     incarnation: u64,
     pub(crate) from: SocketAddr,
-    pub(crate) wait: Wait,
+    first: Duration,
+    pub(crate) last: Duration,
+    /// [`Active::arrived`], once the data from before the first hello has had time to arrive.
+    arrived: Option<u64>,
+    pub(crate) refusal: Refusal,
+}
+
+impl Rival {
+    /// Records a further hello.
+    fn refuse(&mut self, now: Duration, active: Active, limits: &Limits) {
+        let waited = now.saturating_sub(self.first);
+        // The connection of a crashed process would have timed out by now.
+        let has_lasted = waited > limits.idle_timeout + 2 * limits.keep_alive;
+        if has_lasted || self.arrived.is_some_and(|before| active.arrived > before) {
+            self.refusal = Refusal::Duplicate;
+        }
+        if waited >= limits.keep_alive / 4 {
+            self.arrived = Some(active.arrived);
+        }
+        self.last = now;
+    }
 }
 
 /// The outcome of a hello on an incoming connection.
@@ -91,7 +117,7 @@ pub(crate) enum HelloOutcome {
     /// other at startup.
     Late,
     /// Another process of the peer has the active connection, from this address.
-    Taken(SocketAddr),
+    Taken(SocketAddr, Refusal),
 }
 
 impl Contact {
@@ -155,30 +181,32 @@ impl Contact {
     }
 
     /// Records the end of a dial, and whether the peer has refused it for another process.
-    pub(crate) fn end_dial(&mut self, now: Duration, attempt: u64, is_taken: bool) {
+    pub(crate) fn end_dial(&mut self, attempt: u64, refusal: Option<Refusal>) {
         self.dialling = self.dialling.filter(|dial| dial.attempt != attempt);
-        self.refused = (is_taken && !self.is_linked()).then(|| Wait::extend(self.refused, now));
+        self.refused = refusal.filter(|_| !self.is_linked());
     }
 
-    /// Handles the hello of an incoming connection. `active_from` is the present remote address of
-    /// the active connection, which a NAT can change.
+    /// Handles the hello of an incoming connection.
     pub(crate) fn greeted(
         &mut self,
         now: Duration,
         theirs: &Hello,
         from: SocketAddr,
-        active_from: Option<SocketAddr>,
+        active: Option<Active>,
+        limits: &Limits,
     ) -> HelloOutcome {
         let peer = self.peer;
         if let Some(linked) = &mut self.linked {
             if theirs.incarnation != linked.incarnation
-                && let Some(active) = active_from.filter(|active| *active != from)
+                && let Some(active) = active.filter(|active| active.from != from)
             {
-                let incarnation = theirs.incarnation;
-                let earlier = linked.rival.filter(|rival| rival.incarnation == incarnation);
-                let wait = Wait::extend(earlier.map(|rival| rival.wait), now);
-                linked.rival = Some(Rival { incarnation, from, wait });
-                return HelloOutcome::Taken(active);
+                let (incarnation, refusal) = (theirs.incarnation, Refusal::Taken);
+                linked.rival.take_if(|rival| rival.incarnation != incarnation);
+                let new =
+                    Rival { incarnation, from, first: now, last: now, arrived: None, refusal };
+                let rival = linked.rival.get_or_insert(new);
+                rival.refuse(now, active, limits);
+                return HelloOutcome::Taken(active.from, rival.refusal);
             }
             if theirs.incarnation == linked.incarnation && theirs.attempt <= linked.attempt {
                 return HelloOutcome::Late;
@@ -213,8 +241,8 @@ impl Contact {
         self.linked.map(|linked| linked.since)
     }
 
-    /// Returns the refusals with which the peer keeps this process waiting.
-    pub(crate) fn refused(&self) -> Option<Wait> {
+    /// Returns the refusal with which the peer keeps this process waiting.
+    pub(crate) fn refused(&self) -> Option<Refusal> {
         self.refused
     }
 
@@ -265,24 +293,47 @@ mod tests {
         Contact::new(NodeId::new(me), NodeId::new(peer))
     }
 
+    fn greet(
+        contact: &mut Contact,
+        now: Duration,
+        hello: &Hello,
+        from: SocketAddr,
+    ) -> HelloOutcome {
+        let active = Active { from: HOME, arrived: 0 };
+        contact.greeted(now, hello, from, Some(active), &Limits::default())
+    }
+
+    #[test]
+    fn late_data_or_a_lasting_connection_shows_a_duplicate() {
+        // The milliseconds of each hello, and how much data has arrived by then.
+        for (hellos, expected) in [
+            (&[(0, 1), (400, 2), (500, 3), (14_000, 3)][..], Refusal::Taken),
+            (&[(0, 1), (500, 1), (600, 2), (700, 2)], Refusal::Duplicate),
+            (&[(0, 1), (14_001, 1)], Refusal::Duplicate),
+        ] {
+            let mut one = contact(1, 2);
+            assert_eq!(greet(&mut one, NOW, &hello(2, 1, 5, 1), HOME), HelloOutcome::Accept(1));
+            let outcomes = Vec::from_iter(hellos.iter().map(|&(millis, arrived)| {
+                let (now, active) =
+                    (NOW + Duration::from_millis(millis), Active { from: HOME, arrived });
+                one.greeted(now, &hello(2, 1, 6, 1), ELSEWHERE, Some(active), &Limits::default())
+            }));
+            assert_eq!(outcomes.last(), Some(&HelloOutcome::Taken(HOME, expected)), "{hellos:?}");
+        }
+    }
+
     #[test]
     fn lower_id_wins_when_dials_cross() {
         let (mut one, mut two) = (contact(1, 2), contact(2, 1));
         let (of_one, of_two) = (11, 22);
         assert!(one.begin_dial(of_one) && two.begin_dial(of_two));
         assert!(one.begin_hello(NOW, of_one) && two.begin_hello(NOW, of_two));
-        assert_eq!(
-            one.greeted(NOW, &hello(2, 1, 5, of_two), HOME, Some(HOME)),
-            HelloOutcome::Crossed
-        );
-        assert_eq!(
-            two.greeted(NOW, &hello(1, 2, 7, of_one), HOME, Some(HOME)),
-            HelloOutcome::Accept(1)
-        );
+        assert_eq!(greet(&mut one, NOW, &hello(2, 1, 5, of_two), HOME), HelloOutcome::Crossed);
+        assert_eq!(greet(&mut two, NOW, &hello(1, 2, 7, of_one), HOME), HelloOutcome::Accept(1));
         assert_eq!(one.answered(NOW, of_one, &hello(2, 1, 5, of_two)), Some(1));
         assert_eq!(two.answered(NOW, of_two, &hello(1, 2, 7, of_one)), None);
         // The hello of node 2 arrives late: it was sent before the connection was established.
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, of_two), HOME, Some(HOME)), HelloOutcome::Late);
+        assert_eq!(greet(&mut one, NOW, &hello(2, 1, 5, of_two), HOME), HelloOutcome::Late);
         assert!(one.is_active(1) && two.is_active(1));
     }
 
@@ -291,7 +342,7 @@ mod tests {
         let mut one = contact(1, 2);
         let attempt = 7;
         assert!(one.begin_dial(attempt));
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 1), HOME, Some(HOME)), HelloOutcome::Accept(1));
+        assert_eq!(greet(&mut one, NOW, &hello(2, 1, 5, 1), HOME), HelloOutcome::Accept(1));
         assert!(!one.begin_hello(NOW, attempt));
     }
 
@@ -301,7 +352,7 @@ mod tests {
         let attempt = 7;
         assert!(one.begin_dial(attempt) && one.begin_hello(NOW, attempt));
         assert_eq!(
-            one.greeted(NOW + CROSSING, &hello(2, 1, 5, 1), HOME, Some(HOME)),
+            greet(&mut one, NOW + CROSSING, &hello(2, 1, 5, 1), HOME),
             HelloOutcome::Accept(1)
         );
         assert_eq!(one.answered(NOW, attempt, &hello(2, 1, 5, 1)), None);
@@ -311,8 +362,8 @@ mod tests {
     #[test]
     fn a_peer_that_dials_again_has_lost_its_connection() {
         let mut one = contact(1, 2);
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 1), HOME, Some(HOME)), HelloOutcome::Accept(1));
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 2), HOME, Some(HOME)), HelloOutcome::Accept(2));
+        assert_eq!(greet(&mut one, NOW, &hello(2, 1, 5, 1), HOME), HelloOutcome::Accept(1));
+        assert_eq!(greet(&mut one, NOW, &hello(2, 1, 5, 2), HOME), HelloOutcome::Accept(2));
         assert!(!one.is_active(1) && one.is_active(2));
         // Losing the first connection does not affect the second.
         one.lost(1);
@@ -324,18 +375,18 @@ mod tests {
     #[test]
     fn other_process_gets_the_connection_only_in_place_or_after_its_end() {
         let mut one = contact(1, 2);
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 9), HOME, None), HelloOutcome::Accept(1));
+        assert_eq!(greet(&mut one, NOW, &hello(2, 1, 5, 9), HOME), HelloOutcome::Accept(1));
         for incarnation in [4, 6, u64::MAX] {
-            let outcome = one.greeted(NOW, &hello(2, 1, incarnation, 1), ELSEWHERE, Some(HOME));
-            assert_eq!(outcome, HelloOutcome::Taken(HOME));
+            let outcome = greet(&mut one, NOW, &hello(2, 1, incarnation, 1), ELSEWHERE);
+            assert_eq!(outcome, HelloOutcome::Taken(HOME, Refusal::Taken));
         }
         // A clock that was set back does not delay a restart.
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 4, 1), HOME, Some(HOME)), HelloOutcome::Accept(2));
+        assert_eq!(greet(&mut one, NOW, &hello(2, 1, 4, 1), HOME), HelloOutcome::Accept(2));
         assert_eq!(one.rival(), None);
         // The same process may return from another address.
-        let outcome = one.greeted(NOW, &hello(2, 1, 4, 2), ELSEWHERE, Some(HOME));
+        let outcome = greet(&mut one, NOW, &hello(2, 1, 4, 2), ELSEWHERE);
         assert_eq!(outcome, HelloOutcome::Accept(3));
         one.lost(3);
-        assert_eq!(one.greeted(NOW, &hello(2, 1, 6, 1), HOME, None), HelloOutcome::Accept(4));
+        assert_eq!(greet(&mut one, NOW, &hello(2, 1, 6, 1), HOME), HelloOutcome::Accept(4));
     }
 }

@@ -7,7 +7,7 @@ use quorate_replicator::Backoff;
 use tokio::time::Instant;
 
 use crate::codec::Kind;
-use crate::contact::Contact;
+use crate::contact::{Contact, Refusal};
 use crate::explain::{self, is_closed_with};
 use crate::frame_stream::StreamError;
 use crate::hello::{Hello, greet};
@@ -31,8 +31,8 @@ enum Failure {
     /// The peer also dialled, and its connection is already active.
     Overtaken,
     /// The peer is connected to another process of this node.
-    Taken(String),
-    /// The peer has accepted, but a third node is connected to another process of this node.
+    Taken(Refusal, String),
+    /// The peer has accepted, but this process waits for another process of this node.
     TakenElsewhere(String),
 }
 
@@ -40,6 +40,10 @@ enum Failure {
 pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
     let mut backoff = Backoff::new(node.limits.backoff_min, node.limits.backoff_max);
     while !peer.is_removed() {
+        if let Some(reason) = duplicates::reason_not_to_dial(&node, &peer) {
+            peer.refused(reason);
+            return node.changed();
+        }
         let began = Instant::now();
         let attempt = node.next_dial();
         let begins = peer.contact(|contact| contact.begin_dial(attempt));
@@ -58,7 +62,7 @@ pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
                 peer.failed(reason);
                 node.changed();
             }
-            Err(Failure::Taken(reason) | Failure::TakenElsewhere(reason)) => {
+            Err(Failure::Taken(_, reason) | Failure::TakenElsewhere(reason)) => {
                 // If the other process has crashed, this one should follow it soon.
                 pause_max = node.limits.keep_alive / 4;
                 peer.refused(reason);
@@ -82,10 +86,10 @@ async fn dial_and_serve(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Res
         }
         () = overtaken(peer) => Err(Failure::Overtaken),
     };
-    let is_taken = matches!(dialled, Err(Failure::Taken(_)));
-    peer.contact(|contact| contact.end_dial(node.now(), attempt, is_taken));
-    if is_taken {
-        duplicates::close_new_connections(node, peer);
+    let refusal = if let Err(Failure::Taken(refusal, _)) = dialled { Some(refusal) } else { None };
+    peer.contact(|contact| contact.end_dial(attempt, refusal));
+    if let Some(refusal) = refusal {
+        duplicates::give_way(node, peer, refusal);
     }
     serve(node, peer, dialled?).await;
     Ok(())
@@ -144,7 +148,10 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
     let failed = |error: StreamError| match error {
         StreamError::Lost(error) if is_closed_with(&error, CloseCode::Crossed) => Failure::Crossed,
         StreamError::Lost(error) if is_closed_with(&error, CloseCode::Taken) => {
-            Failure::Taken(explain::lost(&who, &error))
+            Failure::Taken(Refusal::Taken, explain::lost(&who, &error))
+        }
+        StreamError::Lost(error) if is_closed_with(&error, CloseCode::Duplicate) => {
+            Failure::Taken(Refusal::Duplicate, explain::lost(&who, &error))
         }
         StreamError::Lost(error) => because(explain::lost(&who, &error)),
         other => {

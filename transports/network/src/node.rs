@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use quorate_replicator::{ClusterId, Inbound, NodeId};
@@ -49,6 +49,8 @@ pub(crate) struct Node {
     is_closed: AtomicBool,
     /// Whether one peer's word suffices to keep this process from the others.
     trusts_peers: AtomicBool,
+    /// The peer that has seen another process of this node run. This one then never connects.
+    pub(crate) duplicate_at: OnceLock<NodeId>,
     /// Set when all tasks of this node have stopped.
     ended: watch::Sender<bool>,
     /// The number of connections being served. Each owns tasks that end with it.
@@ -100,6 +102,7 @@ impl Node {
             closed: watch::Sender::new(false),
             is_closed: AtomicBool::new(false),
             trusts_peers: AtomicBool::new(false),
+            duplicate_at: OnceLock::new(),
             ended: watch::Sender::new(false),
             links: watch::Sender::new(0),
             changed: Notify::new(),

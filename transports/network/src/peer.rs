@@ -1,6 +1,5 @@
 //! The local state for one peer.
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -8,7 +7,7 @@ use quorate_replicator::{Channel, NodeId, PeerState};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::Limits;
-use crate::contact::Contact;
+use crate::contact::{Active, Contact};
 use crate::hint_limit::HintLimit;
 use crate::protocol::{CloseCode, Connection};
 use crate::queue::Queue;
@@ -166,17 +165,19 @@ impl Peer {
     }
 
     /// Like [`contact`](Self::contact), but if `number` finds a generation in the result, activates
-    /// `connection` and closes the previous one. `ask` also gets the remote address of the latter.
+    /// `connection` and closes the previous one. `ask` also learns about the latter.
     pub(crate) fn link<T>(
         &self,
         connection: &Arc<dyn Connection>,
-        ask: impl FnOnce(&mut Contact, Option<SocketAddr>) -> T,
+        ask: impl FnOnce(&mut Contact, Option<Active>) -> T,
         number: impl FnOnce(&T) -> Option<u64>,
     ) -> T {
         let (answer, before) = {
             let mut state = self.state();
-            let active_from = state.connection.as_ref().map(|active| active.remote_address());
-            let answer = ask(&mut state.contact, active_from);
+            let active = state.connection.as_ref();
+            let active =
+                active.map(|it| Active { from: it.remote_address(), arrived: it.arrived() });
+            let answer = ask(&mut state.contact, active);
             let linked = number(&answer).is_some();
             let before =
                 if linked { state.connection.replace(Arc::clone(connection)) } else { None };
@@ -243,7 +244,7 @@ impl Peer {
         self.lost.notify_one();
     }
 
-    pub(crate) fn status(&self) -> PeerStatus {
+    pub(crate) fn status(&self, is_duplicate: bool) -> PeerStatus {
         let link = match &*self.connection_state.borrow() {
             ConnectionState::Connected(link) => Some(Arc::clone(link)),
             ConnectionState::Connecting(_) | ConnectionState::Removed => None,
@@ -252,7 +253,7 @@ impl Peer {
         let (sent, lost) =
             counters.fold((0, 0), |(sent, lost), more| (sent + more.0, lost + more.1));
         let (dials, connections, is_taken) = self.contact(|contact| {
-            (contact.dials(), contact.connections(), contact.refused().is_some())
+            (contact.dials(), contact.connections(), is_duplicate || contact.refused().is_some())
         });
         PeerStatus {
             node: self.id,
@@ -292,10 +293,10 @@ mod tests {
         assert_eq!(queue.push(message.clone()), Err(SendError::QueueFull));
         peer.failed("no response".into());
         assert_eq!(queue.push(message.clone()), Ok(()), "new messages replace the stale backlog");
-        assert_eq!(peer.status().lost, 1);
+        assert_eq!(peer.status(false).lost, 1);
         // A previous connection may still be closing. It counts its own lost messages.
         queue.open();
         peer.failed("no response".into());
-        assert_eq!(peer.status().lost, 1);
+        assert_eq!(peer.status(false).lost, 1);
     }
 }

@@ -179,6 +179,8 @@ pub enum CloseCode {
     Full = 9,
     /// The node is connected to another process with the dialler's identity.
     Taken = 10,
+    /// The same, and that process has shown that it still runs.
+    Duplicate = 11,
 }
 
 /// Why a connection has ended, or could not be established. Its texts may be the remote end's.

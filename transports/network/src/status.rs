@@ -58,7 +58,7 @@ pub struct PeerStatus {
     pub address: String,
     /// Whether the peer is connected, or why not.
     pub state: PeerState,
-    /// Whether the peer refuses this process, because it is connected to another one of this node.
+    /// Whether this process stays away from the peer, because the node has another process.
     pub is_taken: bool,
     /// The peer's incarnation, if connected.
     pub incarnation: Option<u64>,

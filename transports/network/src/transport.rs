@@ -328,12 +328,13 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         };
         let transfers = node.transfers().iter().map(|progress| progress.status()).collect();
         let handshakes = node.admission().in_flight();
+        let is_duplicate = node.duplicate_at.get().is_some();
         NetworkStatus {
             subject: identity.subject().clone(),
             incarnation: node.incarnation,
             expiry: identity.expiry(),
             listens_on: node.listens_on,
-            peers: node.peers().values().map(|peer| peer.status()).collect(),
+            peers: node.peers().values().map(|peer| peer.status(is_duplicate)).collect(),
             duplicate: duplicates::describe(node),
             clients: node.connected_clients().status(),
             transfers,

@@ -186,7 +186,8 @@ fn services_rule_and_hashed_tokens_come_from_init_cluster_and_outlast_a_restore(
         grown.err.contains("only client keeps its access; these lose theirs: ops, shop"),
         "{grown:?}"
     );
-    assert!(read("next/node/secret.key").contains("\nadmin: client\n"));
+    let secret = read("next/node/secret.key");
+    assert!(secret.contains("\nadmin: client\n") && secret.contains(" (needs quorate 0.2)\n"));
     let settings = read("next/node/node.toml");
     assert!(
         [":7480", ":2379", "saved-", "tcp"].iter().all(|it| settings.contains(it)),

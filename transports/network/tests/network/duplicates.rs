@@ -159,7 +159,7 @@ impl Run<'_> {
         }
     }
 
-    /// A copy displaces no live connection, is reported, and can follow its original.
+    /// A copy displaces no live connection, is reported, and does not follow its original.
     async fn copy(&mut self, node: usize) {
         let cut = self.peers_of(node).nth(fastrand::usize(..2 * self.nodes.len()));
         let is_cut_first = fastrand::bool();
@@ -188,6 +188,14 @@ impl Run<'_> {
         assert!(keepers.iter().all(|peer| self.nodes[*peer].reports_duplicate()));
         assert!(keepers.is_empty() || copy.reports_duplicate());
         self.network.heal();
+        if stays_away && fastrand::bool() {
+            self.stop(&self.nodes[node], fastrand::bool()).await;
+            sleep(SETTLED).await;
+            assert!(!copy.has_peers() && copy.reports_duplicate(), "the copy has taken over");
+            let original = self.start(node, Some(self.nodes[node].listen));
+            self.replace(node, original);
+            self.connects(node, AT_ONCE).await;
+        }
         self.stop_either(node, copy).await;
     }
 
@@ -204,12 +212,19 @@ impl Run<'_> {
         self.stop_either(node, second).await;
     }
 
+    /// Stops one of two processes. The other one is restarted if it waits for good.
     async fn stop_either(&mut self, node: usize, second: Process) {
         if fastrand::bool() {
             self.stop(&second, fastrand::bool()).await;
         } else {
             self.stop(&self.nodes[node], fastrand::bool()).await;
             self.replace(node, second);
+        }
+        let kept = &self.nodes[node];
+        if kept.transport.status().duplicate.is_some_and(|text| text.contains("for good")) {
+            let listen = kept.listen;
+            self.stop(kept, false).await;
+            self.nodes[node] = self.start(node, Some(listen));
         }
     }
 }

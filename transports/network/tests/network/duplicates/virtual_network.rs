@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -173,6 +174,7 @@ impl Endpoint for Socket {
             host: Arc::clone(host),
             address,
             closed: watch::Sender::new(None),
+            arrived: AtomicU64::new(0),
             uni: Queue::default(),
             bi: Queue::default(),
         };
@@ -207,6 +209,7 @@ struct End {
     /// The address at which the other end sees this one.
     address: SocketAddr,
     closed: watch::Sender<Option<ConnectionError>>,
+    arrived: AtomicU64,
     uni: Queue<Box<dyn RecvStream>>,
     bi: Queue<Streams>,
 }
@@ -340,8 +343,11 @@ impl Connection for Handle {
         Duration::ZERO
     }
 
+    /// Every other process sends data all the time.
     fn arrived(&self) -> u64 {
-        0
+        let (end, other) = (self.0.end(), self.0.other());
+        let is_busy = other.end().host.attachment.listen.port().is_multiple_of(2);
+        end.arrived.fetch_add((is_busy && other.is_heard()).into(), Ordering::Relaxed)
     }
 
     fn admit(&self, _: Remote, _: &Limits) {}
