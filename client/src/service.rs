@@ -192,6 +192,12 @@ impl Service {
                     let error = ReadError::Unreachable { problem: format!("{node} is {health}") };
                     protocol::answer(call.number, &Err::<(), _>(KvReadError::Read(error)))
                 }
+                // A confirming client waits for each node's answer to this, or for its refusal.
+                Request::MemberBatches { .. } => {
+                    let Status { node, health, .. } = self.public_status();
+                    let error = ReadError::Unreachable { problem: format!("{node} is {health}") };
+                    protocol::answer(call.number, &Err::<(), _>(error))
+                }
                 // A backup stays with its node, whatever the status says.
                 Request::BackupWithOrigin { within, .. } => {
                     let Err(reason) = self.admit(within.min(TIMEOUT_MAX)).await else {

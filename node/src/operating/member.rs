@@ -11,6 +11,7 @@ use quorate::{
 };
 use serde_json::json;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::cli::{MemberArgs, MemberCommand, Output};
 use crate::exit::{Exit, Failure};
@@ -23,6 +24,10 @@ use crate::setup::founding::QUORUM;
 use crate::terminal::output::{print_as, print_done};
 use crate::terminal::progress;
 use crate::terminal::stderr::eprint_line;
+
+/// How long `member approve` waits for a further node once the change is active. A node that is
+/// down, or has yet to be added, would use all of `--within`.
+const LATE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time between two queries for the progress of a change.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -133,9 +138,16 @@ async fn approve(
             (node, answer)
         });
     }
-    let answers: BTreeMap<NodeId, Result<(), (ErrorKind, String)>> =
-        asked.join_all().await.into_iter().collect();
-    let is_done = answers.values().any(Result::is_ok);
+    let silent = || Err((ErrorKind::Unavailable, "has not answered".to_owned()));
+    let mut answers = BTreeMap::from_iter(config.nodes.keys().map(|node| (*node, silent())));
+    let mut is_done = false;
+    while let Ok(Some(joined)) =
+        timeout(if is_done { LATE_ANSWER_TIMEOUT } else { Duration::MAX }, asked.join_next()).await
+    {
+        let (node, answer) = joined.expect("no task panics or is aborted");
+        is_done |= answer.is_ok();
+        answers.insert(node, answer);
+    }
     print_done(
         output,
         || {

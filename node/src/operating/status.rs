@@ -186,8 +186,8 @@ fn operators_text<'a>(statuses: impl Iterator<Item = &'a Status>) -> String {
     match Vec::from_iter(open.map(|status| status.node.to_string())).join(", ") {
         nodes if nodes.is_empty() => nodes,
         nodes => format!(
-            "\nno operators on {nodes}: any administrator, or without access rules any client, can \
-             approve changes there and cut off validators; see node.operators\n"
+            "\nno operators on {nodes}: any administrator can approve changes there \
+             and cut off validators; see node.operators\n"
         ),
     }
 }

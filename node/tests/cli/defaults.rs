@@ -284,11 +284,16 @@ fn generated_client_follows_a_growing_set_of_validators_and_reads_locally_from_o
     for (node, address) in (2..).zip(free_addresses(2)) {
         ok(&cluster.place, &format!("init-node n{node}={address} --authority cluster"));
         others.push(cluster.serve(node));
-        let (file, change) = (operator.display(), format!("cluster/n{node}/join.change"));
-        ok(&cluster.place, &format!("--connect {file} --within 2m member approve {change}"));
         let text = fs::read_to_string(&operator).unwrap();
         fs::write(&operator, format!("{text}{node} = \"{address}\"\n")).unwrap();
     }
+    let approve = |node| {
+        let (file, change) = (operator.display(), format!("cluster/n{node}/join.change"));
+        ok(&cluster.place, &format!("--connect {file} --within 2m member approve {change}"))
+    };
+    // A node that has yet to be added does not hold the command up.
+    assert!(approve(2).contains("n3     has not answered"));
+    approve(3);
     // The client's file lists only n1, which no longer suffices to confirm an answer.
     cluster.ok(&["kv", "put", "a/b", "k", "v"]);
     assert_eq!(cluster.ok(&["kv", "get", "a/b", "k"]).out, "v");

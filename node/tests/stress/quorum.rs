@@ -95,7 +95,8 @@ fn audit_accepts_decisions_and_rejects_tampering() {
 /// A client has the cluster's genesis, and verifies decisions against it.
 #[test]
 fn client_verifies_decisions_against_its_genesis() {
-    let cluster = Cluster::new(NODES, "quorum");
+    // Without signed frames, the nodes accept the write of a client that has another genesis.
+    let cluster = Cluster::with(NODES, "quorum", &["--fault-model", "crash"]);
     let nodes = cluster.serve_all();
     let proof = runtime().block_on(async {
         let client = connect(&cluster.client_toml()).await;
@@ -112,7 +113,7 @@ fn client_verifies_decisions_against_its_genesis() {
     assert_eq!(shown.json()["shard"], "app/ns");
 
     // With other keys in its genesis, the client rejects the validators' signatures.
-    let other = Cluster::new(NODES, "quorum");
+    let other = Cluster::with(NODES, "quorum", &["--fault-model", "crash"]);
     let cluster_of =
         |text: &str| text.lines().find(|it| it.starts_with("cluster")).unwrap().to_owned();
     let [ours, theirs] = [&cluster, &other]
@@ -156,7 +157,7 @@ fn clients_sign_frames_if_the_genesis_requires_it() {
     let text = fs::read_to_string(&file).unwrap();
     let without: String = text
         .lines()
-        .filter(|it| !it.starts_with("genesis_file"))
+        .filter(|it| !it.starts_with("genesis_file") && !it.starts_with("confirm_answers"))
         .fold(String::new(), |text, line| text + line + "\n");
     assert_ne!(text, without);
     fs::write(&file, without).unwrap();

@@ -72,8 +72,8 @@ impl DefaultRules {
             denial.message += DEFAULT_RULES;
             denial.message += &match self.can_grant {
                 true => format!(
-                    "an administrator can run `quorate access grant {principal} 'ORG/*' \
-                     read,write,watch`"
+                    "an administrator can grant that right, as in `quorate access grant \
+                     {principal} 'ORG/*' read,write,watch`"
                 ),
                 false => format!("add {principal} to that setting on each node, and restart it"),
             };

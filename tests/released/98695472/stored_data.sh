@@ -230,7 +230,8 @@ check() {
     start 1h
     "describe_$program" | diff described.txt - >&2
     "$prefix$program" backup verify backups
-    cluster=restored init_cluster --driver local --nodes n1=127.0.0.1:9601
+    # `--admin` is a step of the upgrade to 0.2.0.
+    cluster=restored init_cluster --driver local --nodes n1=127.0.0.1:9601 --admin '*'
     "$prefix$program" restore backups --config restored/n1/node.toml
     "check_state_$program"
     "check_cluster_$program"

@@ -61,7 +61,10 @@ pub(super) fn summary(policy: &Policy, defaults: Option<&Policy>) -> String {
             None => "no rules".into(),
             Some([]) => "no rules, so every principal may do everything".into(),
             Some(names) => {
-                format!("no rules, so only cluster.admin has rights: {}", names.join(", "))
+                format!(
+                    "no rules, so only cluster.admin has rights; on this node: {}",
+                    names.join(", ")
+                )
             }
         },
         1 => "1 rule".into(),

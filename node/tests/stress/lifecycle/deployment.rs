@@ -266,6 +266,7 @@ fn init_cluster(
     let mut init = command(&cluster.place);
     init.args(["init-cluster", "--out", "cluster", "--driver", driver.name()]);
     init.args(["--nodes", &nodes.join(","), "--clients", &format!("client,{TENANT_NAME}")]);
+    init.args(["--admin", "*"]);
     if let Some(data) = from {
         init.arg("--from").arg(data);
     }
