@@ -93,11 +93,13 @@ impl Clients {
         Self(opening.join_all().await)
     }
 
-    /// Closes the unsigned sessions, so that they do not affect the next benchmark of the cluster.
+    /// Closes the sessions, so that they do not affect the next benchmark of the cluster.
     pub(crate) async fn close_sessions(self) {
         let mut closing = JoinSet::new();
-        for Client { backend, shard, session, .. } in self.0 {
-            let close = Frame::close_session(session, shard);
+        for client in self.0 {
+            let mut close = Frame::close_session(client.session, client.shard.clone());
+            client.sign(std::slice::from_mut(&mut close));
+            let backend = client.backend;
             closing.spawn(async move { accepted(backend.propose(close, CALL_TIMEOUT).await) });
         }
         closing.join_all().await;

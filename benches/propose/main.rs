@@ -32,7 +32,7 @@ use crate::common::raw_writer::RawWriter;
 use crate::table::{Row, Table};
 
 /// The systems, each of which is measured with both durabilities.
-const SYSTEMS: [(&str, Kind, Network, Machine); 8] = [
+const SYSTEMS: [(&str, Kind, Network, Machine); 9] = [
     ("local", Kind::Local, Network::None, Machine::Counter),
     ("local", Kind::Local, Network::None, Machine::Kv),
     ("local", Kind::Local, Network::None, Machine::Typed),
@@ -41,6 +41,7 @@ const SYSTEMS: [(&str, Kind, Network, Machine); 8] = [
     ("raft", Kind::Raft, Network::Tcp, Machine::Counter),
     ("quorum", Kind::Quorum(Scheme::Ed25519), Network::Memory, Machine::Counter),
     ("quorum", Kind::Quorum(Scheme::Ed25519), Network::Quic, Machine::Counter),
+    ("quorum_signed", Kind::SignedFrames, Network::Quic, Machine::Counter),
 ];
 
 /// The workloads: the number of concurrent calls, and the kind of call.
