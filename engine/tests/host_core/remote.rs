@@ -223,7 +223,8 @@ fn potential_proposers_receive_copies_of_stalled_frames() {
     let to: Vec<_> = copies.iter().map(|(to, _)| *to).collect();
     assert_eq!(to, [THREE], "all but the first, which has it, and this node");
     let copy = &copies[0].1;
-    assert_eq!((copy.number, &copy.batch), (0, &first.batch));
+    let frames = |it: &Forward| quorate_engine::DecodedBatch::decode(&it.batch).unwrap().frames;
+    assert_eq!((copy.number, frames(copy)), (0, frames(&first)));
     assert_ne!(copy.stream, first.stream, "copies use a separate stream");
     assert_eq!(script.with(|script| script.waited), 1, "the engine is notified");
     harness.pass(800);
