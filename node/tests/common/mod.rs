@@ -56,7 +56,11 @@ impl TestDir {
 
     /// Like `new`, for the binary of an [`example`].
     pub(crate) fn of_example(name: &str) -> Self {
-        Self { program: example(name), ..Self::new() }
+        Self::of(example(name))
+    }
+
+    pub(crate) fn of(program: PathBuf) -> Self {
+        Self { program, ..Self::new() }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -43,7 +43,7 @@ fn operator_lists_the_effects_and_drops_one() {
 fn waiting_effects_keep_their_ids_through_an_upgrade_with_a_rollback() {
     let new = example("bank_v2");
     let old = std::env::var_os("QUORATE_TEST_OLD_BINARY").map_or_else(|| new.clone(), Into::into);
-    let cluster = Cluster::in_place(TestDir::of_example("bank_v2"), 3, "raft", &[]);
+    let cluster = Cluster::in_place(TestDir::of(old.clone()), 3, "raft", &[]);
     let cluster = cluster.with_patient_client();
     let serve =
         |node, program| Process::spawn(cluster.serve_through(cluster.place.bare_of(program), node));
