@@ -83,10 +83,6 @@ pub enum ProblemKind {
     EtcdImportUnfinished,
     /// A round of the validators has failed in the last minute, although it had `timeout_max`.
     RoundsTooSlow,
-    /// The program neither reads nor writes a field of a checkpoint or of a command.
-    FieldsDropped,
-    /// A single node has applied the commands of another build again.
-    CommandsReapplied,
     /// The node cannot give back the unused space in a checkpoint.
     ShrinkFailing,
     /// The process cannot open a further file or connection.
@@ -144,8 +140,6 @@ impl ProblemKind {
         Self::ClientsStalled,
         Self::EtcdImportUnfinished,
         Self::RoundsTooSlow,
-        Self::FieldsDropped,
-        Self::CommandsReapplied,
         Self::ShrinkFailing,
         Self::OpenFilesExhausted,
         Self::DiskSlow,
@@ -196,8 +190,6 @@ impl ProblemKind {
             Self::EtcdImportUnfinished => "etcd_import_unfinished",
             Self::ClientsStalled => "clients_stalled",
             Self::RoundsTooSlow => "rounds_too_slow",
-            Self::FieldsDropped => "fields_dropped",
-            Self::CommandsReapplied => "commands_reapplied",
             Self::ShrinkFailing => "shrink_failing",
             Self::OpenFilesExhausted => "open_files_exhausted",
             Self::DiskSlow => "disk_slow",
@@ -373,18 +365,6 @@ impl ProblemKind {
             Self::ValidatorsDiffer => {
                 "Let the operators approve the last change again. Until then, keep the old \
                  validators and keys."
-            }
-            Self::FieldsDropped => {
-                "If you meant to drop it, delete the copy `kept-*` in the data directory, and \
-                 restart the node later. If a newer program has added it, upgrade this node too. \
-                 Otherwise upgrade no further node, and keep the field, or its old name as \
-                 `#[serde(rename = \"…\")]`; docs/mistakes.md says how to get its data back."
-            }
-            Self::CommandsReapplied => {
-                "If you have changed what an existing command does, stop the node, replace the \
-                 other files of its data directory with those of the copy, and start and close \
-                 the earlier program. The copy lacks all writes since the first start of this \
-                 one. Otherwise close the node, which ends this problem, and delete the copy."
             }
             Self::DiskSlow => {
                 "Check the disk, and what else uses it. If all nodes are slow, look for shared \

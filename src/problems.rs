@@ -110,8 +110,6 @@ impl Problems {
             shards.and_then(|it| Some((ProblemKind::ValueOverLimit, it.oversized_values()?))),
             shards.and_then(|it| Some((ProblemKind::EffectsWaiting, it.waiting_effects()?))),
             shards.and_then(|it| Some((ProblemKind::EncodingUnstable, it.unstable_encoding()?))),
-            shards.and_then(|it| Some((ProblemKind::FieldsDropped, it.dropped_fields()?))),
-            metrics.commands_reapplied.clone().map(|it| (ProblemKind::CommandsReapplied, it)),
             status.groups.iter().find_map(|it| Some((ProblemKind::GroupHalted, it.halt.clone()?))),
             status.groups.iter().find_map(|it| {
                 Some((

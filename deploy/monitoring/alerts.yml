@@ -97,20 +97,6 @@ groups:
           summary: "The nodes of {{ $labels.job }} cannot rely on the encoding of a type."
           description: "The status names the field. Correct the program."
 
-      - alert: QuorateFieldsDropped
-        expr: max by (job) (quorate_problem{kind="fields_dropped"}) == 1
-        labels: { severity: warning }
-        annotations:
-          summary: "The program of {{ $labels.job }} drops a stored field."
-          description: "The status names it. If it was renamed, stop the upgrade."
-
-      - alert: QuorateCommandsReapplied
-        expr: max by (job) (quorate_problem{kind="commands_reapplied"}) == 1
-        labels: { severity: warning }
-        annotations:
-          summary: "The program of {{ $labels.job }} has replayed the commands of another build."
-          description: "A changed rule has changed their results. The status names a copy."
-
       - alert: QuorateOpenFilesExhausted
         expr: quorate_problem{kind="open_files_exhausted"} == 1
         labels: { severity: warning }

@@ -251,10 +251,6 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="encoding_unstable"}'
         values: 1x120
-      - series: 'quorate_problem{job="quorate",instance="n1",kind="fields_dropped"}'
-        values: 1x120
-      - series: 'quorate_problem{job="quorate",instance="n1",kind="commands_reapplied"}'
-        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="open_files_exhausted"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="shrink_failing"}'
@@ -283,8 +279,6 @@ tests:
           - { labels: '{alertname="QuorateStateDiffers"}', value: 1 }
           - { labels: '{alertname="QuorateValueNotStorable"}', value: 1 }
           - { labels: '{alertname="QuorateEncodingUnstable"}', value: 1 }
-          - { labels: '{alertname="QuorateFieldsDropped"}', value: 1 }
-          - { labels: '{alertname="QuorateCommandsReapplied"}', value: 1 }
           - { labels: '{alertname="QuorateOpenFilesExhausted"}', value: 1 }
           - { labels: '{alertname="QuorateShrinkFailing"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorEquivocated"}', value: 1 }

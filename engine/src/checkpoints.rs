@@ -26,6 +26,8 @@ pub(crate) struct Checkpoints {
     /// The mark that was delivered with the last applied index.
     mark: Bytes,
     requests: Vec<Request>,
+    /// No checkpoint begins below this index.
+    pub(crate) held_until: Index,
     /// Present if the state is in a database, and jobs make the checkpoints.
     pub(crate) exports: Option<Box<Exports>>,
 }
@@ -40,7 +42,7 @@ struct Request {
 
 impl Checkpoints {
     pub(crate) const fn new(schedule: Compaction, mark: Bytes) -> Self {
-        Self { schedule, mark, requests: Vec::new(), exports: None }
+        Self { schedule, mark, requests: Vec::new(), held_until: 0, exports: None }
     }
 
     /// Returns the index of the newest checkpoint on disk, or 0 if there is none.
@@ -133,13 +135,17 @@ impl Checkpoints {
     /// Returns whether a checkpoint is due at the index `applied`.
     #[inline]
     pub(crate) fn is_due(&self, now: Now, applied: Index) -> bool {
-        self.schedule.is_due(applied, now) || self.export_at(applied).is_some_and(|at| at <= now)
+        self.schedule.is_due(applied, now) && applied >= self.held_until
+            || self.export_at(applied).is_some_and(|at| at <= now)
     }
 
     /// Returns when a checkpoint is due if no batch follows `applied`.
     #[inline]
     pub(crate) fn wake_at(&self, applied: Index) -> Option<Now> {
-        sooner(self.schedule.wake_at(applied), self.export_at(applied))
+        sooner(
+            self.schedule.wake_at(applied).filter(|_| applied >= self.held_until),
+            self.export_at(applied),
+        )
     }
 
     /// Returns when an export must be made or removed. The index may be that of the last

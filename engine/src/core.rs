@@ -60,6 +60,7 @@ use crate::panics::{catch_panic, panic_at};
 use crate::peers::peer_set::MemberList;
 use crate::peers::request_tag::RequestTag;
 use crate::state::apply::{Applied, ApplyError, apply};
+use crate::state::results::Results;
 use crate::state::{GroupState, StateCheckpoint};
 use crate::status::Status;
 use crate::subscriptions::output::SubscriptionEndReason;
@@ -100,6 +101,8 @@ pub struct HostCore<C: Responders> {
     integrity: Integrity,
     /// Whether the shell has yet to judge the edits of the restored state.
     is_newly_restored: bool,
+    /// See [`take_results`](Self::take_results).
+    results: Option<Option<Box<Results>>>,
     /// Whether the state machine has types or a database.
     has_application: bool,
     /// The kind of the fault that the shell reports with [`fail`](Self::fail).
@@ -461,6 +464,9 @@ impl<C: Responders> HostCore<C> {
     #[inline]
     fn follow(&mut self, now: Now, entry: &Entry, mark: Bytes, batch: &mut Applied) -> Input {
         let (index, replies) = (entry.index, std::mem::take(&mut batch.replies));
+        if batch.results.is_some() {
+            self.results = Some(batch.results.take());
+        }
         self.pool.patience.batch_applied(now);
         self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
         self.meter.applied(batch.frames, batch.after.bytes - batch.before.bytes);

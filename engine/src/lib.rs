@@ -94,6 +94,7 @@ pub use snapshot::{
 pub use start::{Start, StoredCheckpoint};
 pub use state::checkpoint_position;
 pub use state::other_outcomes::OtherOutcomes;
+pub use state::results::{Past, Results};
 pub use state::sessions::SessionLimits;
 pub use stores::{GroupStores, Stores, StoresConfig};
 pub use subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};

@@ -12,7 +12,7 @@ mod loan;
 pub(crate) mod omissions;
 mod origin;
 pub(crate) mod other_outcomes;
-mod previewing;
+pub(crate) mod results;
 pub(crate) mod sessions;
 pub(crate) mod skip;
 mod skipping;
@@ -103,6 +103,7 @@ pub(crate) struct GroupState {
     /// The index from which a recovery departs from the history hashes that the log records.
     pub(crate) forked_at: Option<Index>,
     pub(crate) departure: other_outcomes::Departure,
+    pub(crate) recorder: results::Recorder,
 }
 
 /// The result of applying a batch.
@@ -229,6 +230,7 @@ impl GroupState {
             skipped_steps: Vec::new(),
             forked_at: None,
             departure: Default::default(),
+            recorder: Default::default(),
             group,
             protocol: legacy::FIRST,
             epoch,

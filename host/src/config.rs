@@ -32,9 +32,11 @@ pub struct HostConfig {
     pub protocol_max: ProtocolVersion,
     /// Whether to create a missing or empty data directory. If not, opening it fails.
     pub create_if_missing: bool,
-    /// The ids of the edits to replicated types that the operator accepts, between commas. The file
-    /// `CONSENT` in the data directory may have further ones.
+    /// The overrides for a changed program, between commas. The file `CONSENT` in the data
+    /// directory may have further ones.
     pub consent: String,
+    /// A text that changes when the operating system restarts, and so loses unflushed writes.
+    pub boot: String,
     /// Whether callers, the log thread and the runtime may run the node's rounds, which saves
     /// thread switches. With `false`, or if the state machine
     /// [may block](quorate_replicator::StateMachine::may_block), the engine thread runs all rounds.
@@ -96,6 +98,7 @@ impl Default for HostConfig {
             protocol_max: core.protocol_max,
             create_if_missing: true,
             consent: String::new(),
+            boot: std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default(),
             inline_rounds: true,
             snapshots: SnapshotsConfig::default(),
             requests_max: 64 << 10,

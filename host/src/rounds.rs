@@ -47,6 +47,7 @@ use crate::threads::appliers::Appliers;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::{Consumer, Round};
 use crate::threads::parked::Parked;
+use crate::threads::results_writer::ResultsWriter;
 use crate::threads::runtime_time::RuntimeTime;
 use crate::threads::shared::Shared;
 use crate::threads::watchdog::Watchdog;
@@ -69,6 +70,8 @@ pub(crate) struct Rounds {
     pub(crate) notes: Notes,
     /// `None` without replicated types.
     pub(crate) edits: Option<Edits>,
+    /// `None` without replicated types, or without a disk.
+    pub(crate) results: Option<ResultsWriter>,
     /// None on a node that keeps no checkpoints.
     pub(crate) checkpoints: Option<Worker<CheckpointWork>>,
     pub(crate) close_deadline: CloseDeadline,

@@ -22,7 +22,7 @@ use crate::disk::damage::marker;
 use crate::disk::damage::quorum_query::Answerer;
 use crate::disk::damage::scrub::{Scrub, Scrubbing, Sources};
 use crate::disk::databases::open_copy;
-use crate::disk::edits::{Edits, Found, checkpoint_of};
+use crate::disk::edits::{Edits, replayed};
 use crate::disk::files::{self, Files, Purpose};
 use crate::disk::founding::Founding;
 use crate::disk::notes::Notes;
@@ -46,6 +46,7 @@ use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::Inbox;
 use crate::threads::parked::Parked;
 use crate::threads::placement::Placement;
+use crate::threads::results_writer::ResultsWriter;
 use crate::threads::runtime_time::RuntimeTime;
 use crate::threads::shared::Shared;
 use crate::threads::watchdog::Watchdog;
@@ -102,8 +103,8 @@ pub(crate) fn start(
     });
     let notes = Notes::of(&opened.directory);
     let mut noted = notes.for_start(config.all_groups())?;
-    let mut edits = has_types.then(|| Edits::of(&opened.directory, config)).transpose()?;
-    let (mut slots, mut stores, mut found, mut ends) = (vec![], vec![], vec![], vec![]);
+    let edits = has_types.then(|| Edits::of(&opened.directory, config)).transpose()?;
+    let (mut slots, mut stores, mut prepared) = (vec![], vec![], vec![]);
     let mut founding = Founding::new(config, &env, opened.directory.store());
     for ((number, mut stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
         let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
@@ -121,11 +122,10 @@ pub(crate) fn start(
             )?,
             None => open_copy(group, &mut *machine, stored.checkpoint()?)?,
         };
-        let covered = checkpoint_of(&stored);
-        let foreign = edits.as_ref().map(|it| it.foreign(group, &stored)).unwrap_or_default();
-        ends.push(covered.max(stored.recovered.entries.last().map_or(0, |it| it.index)));
+        let log = replayed(&stored);
         if let Some(on_unapplied) = &env.on_unapplied {
-            frames_after(covered, &stored.recovered.entries).for_each(|it| on_unapplied(&it));
+            frames_after(log.start() - 1, &stored.recovered.entries)
+                .for_each(|it| on_unapplied(&it));
         }
         let may_found = match slots.first().filter(|_| group.number() >= config.groups) {
             None => founding.allows_home(&stored)?,
@@ -148,13 +148,14 @@ pub(crate) fn start(
             marker::write(&*opened.directory.root(), &[]);
         }
         let mut core = core?;
-        found.extend(Found::of_core(&mut core, &foreign));
+        if let Some(edits) = edits.as_ref().filter(|_| env.durability == Durability::Disk) {
+            prepared.extend(edits.prepare(&mut core, log)?);
+        }
         let tag_at = &|index| reader.tag(Group::new(group.number()), index);
         core.set_retained_log(RetainedLog { tag_at, may_be_outdated });
         core.enable_jobs();
         if !inbox.is_lockstep() {
-            // Unknown builds differ from all others.
-            core.set_build(crate::disk::build_id::BUILD.unwrap_or(seed));
+            core.set_build(*crate::disk::build_id::BUILD);
             core.run_reads_with(crate::threads::read_threads::run);
         }
         core.set_approval(note.panic.as_ref().and_then(|_| notes.approval(group)));
@@ -162,6 +163,7 @@ pub(crate) fn start(
         slots.push(GroupSlot::new(core));
         stores.push(Arc::new(stored.checkpoints));
     }
+    let (found, results): (Vec<_>, Vec<_>) = prepared.into_iter().unzip();
     let is_alone = slots.iter().all(|slot| slot.core.is_alone());
     let now = env.clock.now();
     let statuses: Vec<_> = slots.iter().map(|slot| slot.core.status()).collect();
@@ -205,12 +207,11 @@ pub(crate) fn start(
         shared.status_cache().metrics.space = space;
         room.expire();
     }
-    if let Some(edits) = &mut edits {
+    if let Some(edits) = &edits {
         let on_real_disk = room.as_ref().filter(|_| config.disk.is_none());
         let place =
             on_real_disk.map(|it| (&opened.directory, &*env.data_dir, it.needed_free_bytes()));
-        let problem = edits.check_start(&found, (is_alone, ends), place)?;
-        shared.status_cache().metrics.commands_reapplied = problem;
+        edits.check_start(&found, is_alone, place)?;
     }
     let scrub = survey.map(|survey| {
         let (directory, shared) = (&opened.directory, Arc::clone(&shared));
@@ -234,6 +235,10 @@ pub(crate) fn start(
     let fetches = fetches.map_err(thread_failed)?;
     let watchdog =
         Watchdog::start(Arc::clone(&inbox), Arc::clone(&env.clock)).map_err(thread_failed)?;
+    let is_inline = inbox.is_lockstep() || env.clock.follows_runtime();
+    let results = (!results.is_empty())
+        .then(|| ResultsWriter::start(results, Arc::clone(&watchdog), is_inline));
+    let results = results.transpose().map_err(thread_failed)?;
     let close_deadline = CloseDeadline::default();
     let proofs = reader.clone();
     let mut checkpoints = Vec::new();
@@ -274,6 +279,7 @@ pub(crate) fn start(
         files,
         notes,
         edits,
+        results,
         checkpoints: writer,
         close_deadline,
         fetches,

@@ -8,6 +8,7 @@ pub(crate) mod lockstep;
 pub(crate) mod parked;
 pub(crate) mod placement;
 pub(crate) mod read_threads;
+pub(crate) mod results_writer;
 pub(crate) mod runtime_time;
 pub(crate) mod shared;
 pub(crate) mod stepped_jobs;

@@ -11,7 +11,10 @@ pub use edit::{Edit, Program};
 pub use read_gate::{Applying, Read, ReadGate, Reading, RunningRead};
 use serde::{Deserialize, Serialize};
 
-use crate::{Frame, LogTime, Position, TimelineId};
+use crate::{Frame, Position, TimelineId};
+
+/// The most bytes of changed values that a single node keeps for the next build, in each group.
+pub const RESULTS_BYTES_MAX: usize = 64 << 10;
 
 /// A state machine that runs code of the application.
 pub trait Application {
@@ -53,17 +56,31 @@ pub trait Application {
         Vec::new()
     }
 
-    /// Returns how the commands of this program differ from those that a frame activates.
-    fn edit_of(&self, activation: &Frame) -> Option<Edit> {
-        let _ = activation;
-        None
+    /// Returns a number that differs between programs whose types differ.
+    fn program(&self) -> u64 {
+        0
     }
 
-    /// Returns whether a batch with these frames and this time may run a step of the application,
-    /// if no batch since that checkpoint has run one.
-    fn may_run_step(&self, frames: &[Frame], log_time: LogTime) -> bool {
-        let _ = log_time;
-        frames.iter().any(|frame| self.is_command(frame))
+    /// Returns the index of the last batch that has run a step since that checkpoint, or 0.
+    fn last_step(&self) -> u64 {
+        0
+    }
+
+    /// Returns an index, and the encoding of all values that have changed after it. The index is
+    /// that of the stored `checkpoint`, unless the values would exceed [`RESULTS_BYTES_MAX`].
+    fn results(&mut self, checkpoint: u64) -> (u64, Vec<u8>) {
+        (checkpoint, Vec::new())
+    }
+
+    /// Returns how this program differs from such values of another build, or why it cannot decode
+    /// them.
+    fn judge_results(&self, _values: &[u8]) -> Result<Vec<Edit>, String> {
+        Ok(Vec::new())
+    }
+
+    /// Replaces its own values with those, or returns why it cannot decode them.
+    fn take_results(&mut self, _values: &[u8]) -> Result<(), String> {
+        Ok(())
     }
 
     /// Returns whether a start from the last checkpoint would run steps of the application again.

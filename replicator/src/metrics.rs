@@ -48,11 +48,6 @@ pub struct Metrics {
     pub snapshots_installed: u64,
     /// Whether the previous run ended without closing the log: by a crash, a kill or a power loss.
     pub recovered_from_crash: bool,
-    /// Present if a single node has applied the steps of another build again when it started.
-    /// The text names the copy of its data.
-    pub commands_reapplied: Option<String>,
-    /// Always `None`: a node that cannot copy the fields that it drops does not start.
-    pub checkpoint_copy_failure: Option<String>,
     /// Why the node could not give back the unused space in a group's last checkpoint.
     pub shrink_failures: BTreeMap<GroupId, String>,
     /// Each group, in the order of their ids.

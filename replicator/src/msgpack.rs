@@ -9,12 +9,10 @@
 mod deserializer;
 #[cfg(test)]
 mod equivalence;
-mod ignored;
 mod marked;
 mod outline;
 mod reader;
 
-pub use ignored::recording_ignored;
 pub use marked::{MARK, decode_marked};
 pub use outline::{Form, Head, Outline, split_at_extensions};
 use rmp_serde::decode::Error;

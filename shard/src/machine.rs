@@ -49,10 +49,9 @@ use crate::rows::PREFETCH_KEYS;
 use crate::rows::table::VALUE_TABLE;
 use crate::state::apply::TypeOperation;
 use crate::state::checkpoint::TypesState;
-use crate::state::edits::{self, may_migrate};
 use crate::state::extension::validate as validate_command;
 use crate::state::wire::{COMPLETE_EFFECT, KINDS as TYPE_KINDS, is_command};
-use crate::state::{admission, change, migration};
+use crate::state::{admission, change, migration, unstored};
 use crate::store::changes::retention::Retention;
 use crate::store::core::Core;
 use crate::store::deadline::Deadline;
@@ -692,18 +691,27 @@ impl Application for ShardMachine {
     }
 
     fn edits(&self) -> Vec<Edit> {
-        self.types.group.edits.get().cloned().unwrap_or_default()
+        self.types.edits.clone()
     }
 
-    fn edit_of(&self, activation: &Frame) -> Option<Edit> {
-        edits::of_activation(self.shards.registry(), access::operation_of(&activation.payload))
+    fn program(&self) -> u64 {
+        self.shards.registry().rust_types()
     }
 
-    fn may_run_step(&self, frames: &[Frame], log_time: LogTime) -> bool {
-        let types = &self.types;
-        let runs = |operation| is_command(operation) || may_migrate(operation, &types.group);
-        types.restored_deadline.is_some_and(|deadline| deadline <= log_time)
-            || frames.iter().any(|frame| runs(access::operation_of(&frame.payload)))
+    fn last_step(&self) -> u64 {
+        self.types.unstored.last_change
+    }
+
+    fn results(&mut self, checkpoint: u64) -> (u64, Vec<u8>) {
+        self.types.unstored.results(&self.world, checkpoint)
+    }
+
+    fn judge_results(&self, values: &[u8]) -> Result<Vec<Edit>, String> {
+        unstored::judge(self.shards.registry(), values)
+    }
+
+    fn take_results(&mut self, values: &[u8]) -> Result<(), String> {
+        unstored::take(self.shards.registry(), &self.world, values)
     }
 
     fn would_replay(&self) -> bool {

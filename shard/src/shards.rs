@@ -294,15 +294,6 @@ impl Shards {
         self.worlds().iter().find_map(|world| world.types().unstable.get().cloned())
     }
 
-    /// Describes the fields of a restored checkpoint, or of a command, that this program drops.
-    pub fn dropped_fields(&self) -> Option<String> {
-        self.worlds().iter().find_map(|world| {
-            let stored = world.types().dropped.get();
-            let both = stored.into_iter().chain(world.types().ignored.get());
-            both.cloned().reduce(|all, next| all + "; " + &next)
-        })
-    }
-
     /// Describes an outbox whose effects are held or stuck.
     #[doc(hidden)]
     pub fn waiting_effects(&self) -> Option<String> {

@@ -49,9 +49,8 @@ pub struct NodeConfig {
     /// Whether to create a missing or empty data directory. Set it to `false` after the first
     /// start, so that a node whose disk is not mounted refuses to start.
     pub create_if_missing: bool,
-    /// The ids with which a failed start has named an edit of a replicated type, between commas.
-    /// The node then starts, and may lose data. The file `CONSENT` in the data directory does the
-    /// same.
+    /// The overrides that a failed start of a changed program has named, between commas. The node
+    /// then starts, and may lose data. The file `CONSENT` in the data directory does the same.
     pub consent: String,
     /// Whether a node with damage that it cannot mend sets its data aside and joins again, once
     /// each group has a quorum without it.

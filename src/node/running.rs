@@ -86,7 +86,7 @@ impl<S: ?Sized> Node<S> {
 
     /// Waits until durable checkpoints cover everything that this node has applied so far.
     ///
-    /// A restart then replays none of these frames, which `docs/upgrade.md` relies on. Call
+    /// A restart then replays none of these frames, which `docs/changes.md` relies on. Call
     /// [`ready`](Self::ready) first to include the writes that other nodes have acknowledged.
     ///
     /// Nodes make checkpoints by themselves, so do not call this periodically. Under driver

@@ -8,7 +8,7 @@
 //! database/    a directory for each group, if the state machine has databases of its own
 //! inventory/   what must exist, so that a loss is noticed
 //! damaged-N/   files that were set aside because of damage
-//! kept-gN-I/   a copy of a checkpoint with fields that the program has dropped
+//! kept-log-N/  a copy from before an override
 //! ```
 //!
 //! After a driver switch the data are in `switched-N/log/` and `switched-N/checkpoint/`.

@@ -1,4 +1,4 @@
-//! Checkpoints on request, and the recipes of `docs/upgrade.md` for a changed extension.
+//! Checkpoints on request, and the recipes of `docs/changes.md` for a changed extension.
 
 use std::io::{BufRead as _, BufReader};
 use std::ops::RangeInclusive;

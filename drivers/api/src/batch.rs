@@ -71,7 +71,7 @@ pub struct HistoryHash {
 
 /// The end of every message about a history hash that is not the recorded one.
 pub const HISTORY_ADVICE: &str = "the likely cause is a changed program version that gives old \
-    frames other replies or changes; run the version that wrote them, and see docs/upgrade.md; \
+    frames other replies or changes; run the version that wrote them, and see docs/changes.md; \
     with the same version, the state machine is not deterministic or the data was modified, so \
     correct the program or use another copy of the data";
 

@@ -1,12 +1,13 @@
 //! The core's part in letting the code of an application change between two starts.
 
 use quorate_driver_api::RetainedLog;
-use quorate_replicator::application::Edit;
-use quorate_storage::Entry;
+use quorate_replicator::application::Application;
+use quorate_storage::Index;
 
 use super::HostCore;
 use crate::calls::responders::Responders;
 use crate::state::other_outcomes::OtherOutcomes;
+use crate::state::results::{Past, Recorder, Results};
 
 impl<C: Responders> HostCore<C> {
     /// See [`Engine::set_retained_log`](quorate_driver_api::Engine::set_retained_log). Call this
@@ -27,17 +28,31 @@ impl<C: Responders> HostCore<C> {
         self.state.departure.first.as_ref()
     }
 
-    /// Returns how this program differs from the checkpoint or the snapshot that was restored since
-    /// the last call, if one was. Judge that before the next turn.
-    pub fn take_edits(&mut self) -> Option<Vec<Edit>> {
-        std::mem::take(&mut self.is_newly_restored).then_some(())?;
-        Some(self.state.application()?.edits())
+    /// Returns the application, if the machine has one.
+    pub fn application(&mut self) -> Option<&dyn Application> {
+        Some(self.state.application()?)
     }
 
-    /// Returns whether an entry may run a step of the application, and adds the edits of the
-    /// commands that it activates. Call this before the first turn.
-    pub fn preview(&mut self, entry: &Entry, edits: &mut Vec<Edit>) -> bool {
-        self.state.preview(entry, edits)
+    /// Returns the application if it has restored a snapshot since the last call. Judge its edits
+    /// before the next turn.
+    pub fn newly_restored(&mut self) -> Option<&dyn Application> {
+        std::mem::take(&mut self.is_newly_restored).then_some(())?;
+        self.application()
+    }
+
+    /// Sets how to replay the log, before the first turn. The shell must then
+    /// [take the results](Self::take_results) after each turn.
+    pub fn set_past(&mut self, past: Past) {
+        // A checkpoint could have results that the replay has yet to replace or to refuse.
+        self.checkpoints.held_until = if self.is_alone() { past.end } else { 0 };
+        let checkpoint = self.is_alone().then(|| self.checkpoints.on_disk());
+        self.state.recorder = Recorder { past: Some(past), checkpoint, recorded: Some(Index::MAX) };
+    }
+
+    /// Returns the results that the shell must keep before it sends the answers of this turn, or
+    /// `Some(None)` if it must drop them, because the node is not alone.
+    pub fn take_results(&mut self) -> Option<Option<Results>> {
+        self.results.take().map(|results| results.map(|it| *it))
     }
 
     /// Returns whether this node is the only member.
@@ -51,8 +66,25 @@ impl<C: Responders> HostCore<C> {
         let is_stored = !self.log.is_volatile();
         self.checkpoints.schedule.is_eager =
             is_stored && self.status.is_alone() && application.would_replay();
+        self.follow_results();
         if !self.condition().is_serving() {
             self.state.suspect(self.integrity.last_confirmed(), self.state.applied());
         }
+    }
+
+    fn follow_results(&mut self) {
+        let (applied, is_alone) = (self.state.applied(), self.is_alone());
+        let Recorder { past: Some(past), checkpoint, recorded } = &mut self.state.recorder else {
+            return;
+        };
+        if self.status.has_been_ready() {
+            // The end of the log may have been an entry that was never decided.
+            (past.end, self.checkpoints.held_until) = (past.end.min(applied), 0);
+        }
+        *checkpoint = is_alone.then(|| self.checkpoints.on_disk());
+        if !is_alone && recorded.take().is_some() {
+            self.results = Some(None);
+        }
+        self.results = self.state.new_results().map(Some).or(self.results.take());
     }
 }

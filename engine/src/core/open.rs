@@ -130,7 +130,8 @@ impl<C: Responders> HostCore<C> {
         }
         Ok(Self {
             has_application: state.application().is_some(),
-            is_newly_restored: !is_state_lost,
+            is_newly_restored: false,
+            results: None,
             forwarder: Forwarder::new(&config, seed),
             batcher,
             admission: Admission::new(config),

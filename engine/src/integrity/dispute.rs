@@ -188,8 +188,8 @@ impl Integrity {
             let (id, consequences) = (other.id(), OtherOutcomes::CONSEQUENCES);
             format!(
                 "{other}: {HISTORY_ADVICE}. Or go on with the outcomes of this program, \
-                 after a copy of the data: add \"{id}\" to the file CONSENT in the data directory, \
-                 or pass it to `NodeBuilder::accept_other_outcomes`; with `App`, or with custom \
+                 after a copy of the data: add the override \"{id}\" to the file CONSENT in the \
+                 data directory, or pass it to `NodeBuilder::accept_other_outcomes`; with `App`, or with custom \
                  shards, run `quorate recover --accept-other-outcomes {id}`. {consequences}"
             )
         });

@@ -1,7 +1,7 @@
 //! The state of a group without an engine, which applies stored batches.
 
 use quorate_driver_api::{BatchDecoder, DecodedBatch, HistoryHash, ProtocolVersion, StateHash};
-use quorate_replicator::application::Edit;
+use quorate_replicator::application::Application;
 use quorate_replicator::{
     Commit, Decision, Frame, FrameRole, GroupId, LogTime, NodeId, Position, Rejection, Reply,
     RestoreError, StateMachine, Timeline,
@@ -17,6 +17,7 @@ use crate::panics::{catch_panic, panic_at};
 use crate::start::StoredCheckpoint;
 use crate::state::apply::apply;
 use crate::state::other_outcomes::OtherOutcomes;
+use crate::state::results::Past;
 use crate::state::sessions::SessionLimits;
 use crate::state::{FIRST_EPOCH, GroupState};
 
@@ -68,14 +69,14 @@ impl ReplayReplica {
         self.state.timeline()
     }
 
-    /// Returns how this program differs from the checkpoint.
-    pub fn edits(&mut self) -> Vec<Edit> {
-        self.state.application().map(|it| it.edits()).unwrap_or_default()
+    /// Returns the application, if the machine has one.
+    pub fn application(&mut self) -> Option<&dyn Application> {
+        Some(self.state.application()?)
     }
 
-    /// See [`HostCore::preview`](crate::HostCore::preview).
-    pub fn preview(&mut self, entry: &Entry, edits: &mut Vec<Edit>) -> bool {
-        self.state.preview(entry, edits)
+    /// Sets how to replay the log, before the first batch.
+    pub fn set_past(&mut self, past: Past) {
+        self.state.recorder.past = Some(past);
     }
 
     /// Lets [`advance`](Self::advance) go on when the history differs from the recorded one.

@@ -13,6 +13,7 @@ use crate::checkpoints::compaction::Extent;
 use crate::frames::hashed_frame::HashedFrame;
 use crate::frames::pool::{Pending, Pool};
 use crate::frames::preview::Preview;
+use crate::state::results::{Past, Results};
 use crate::state::{AppliedBatch, GroupState};
 
 /// Why this node cannot apply a batch as the others do.
@@ -33,6 +34,12 @@ pub(crate) enum ApplyError {
          this node to continue, or undo the edit after which it cannot read the frame"
     )]
     Unsupported { index: Index, reason: String },
+    #[error(
+        "another build has acknowledged {steps}, and its results are in no checkpoint, nor in the \
+         file RESULTS; {}",
+        Past::ADVICE
+    )]
+    OtherBuild { steps: String },
     #[error("{0}")]
     NotCommitted(String),
 }
@@ -56,6 +63,8 @@ pub(crate) struct Applied {
     pub(crate) after: Extent,
     pub(crate) position: Position,
     pub(crate) history: StateHash,
+    /// What the shell must keep before it answers.
+    pub(crate) results: Option<Box<Results>>,
 }
 
 impl Applied {
@@ -75,6 +84,7 @@ impl Applied {
             after,
             position: state.position(),
             history: state.history_hash().history,
+            results: None,
         }
     }
 }
@@ -97,9 +107,13 @@ impl Unanswered {
         let _span = trace_span!(target: "quorate::frame", "apply", index = entry.index).entered();
         let before = state.extent();
         let applied = apply_encoded(entry, decoder, state)?;
+        let results = state.end_batch()?;
         let (replies, mut decisions) = (state.replies().to_vec(), Vec::new());
         state.decisions(&applied, |content, decision| decisions.push((content.into(), decision)));
-        Ok(Self { batch: Applied::new(applied, before, state, replies), decisions })
+        Ok(Self {
+            batch: Applied { results, ..Applied::new(applied, before, state, replies) },
+            decisions,
+        })
     }
 
     /// Answers the callers that wait for the frames of `entry`, which is this batch.
@@ -157,6 +171,7 @@ pub(crate) fn apply(
         _ => (apply_encoded(entry, decoder, state)?, Vec::new()),
     };
     state.commit_copy().map_err(ApplyError::NotCommitted)?;
+    let results = state.end_batch()?;
     let replies = if wants_replies { state.replies().to_vec() } else { Vec::new() };
     let had_released = pool.has_released();
     if !waiters.is_empty() {
@@ -173,7 +188,7 @@ pub(crate) fn apply(
     if had_released {
         pool.drop_unwanted();
     }
-    Ok(Applied { is_remote, ..Applied::new(applied, before, state, replies) })
+    Ok(Applied { is_remote, results, ..Applied::new(applied, before, state, replies) })
 }
 
 /// Decodes and applies an entry. After an error, the state is unchanged.

@@ -3,8 +3,11 @@
 //! Two builds may encode equal values differently, in ways that serde does not reveal. So only
 //! nodes of one build compare their values.
 
-use std::fs::File;
+use std::env::current_exe;
+use std::fs::{File, read_to_string};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read};
+use std::path::PathBuf;
 use std::sync::LazyLock;
 
 /// How many leading bytes of the executable are hashed if they contain an id from the linker.
@@ -13,12 +16,25 @@ const HEAD_BYTES: u64 = 256 << 10;
 /// The notes of an ELF file follow its headers, within this many bytes.
 const NOTES_BYTES: usize = 4 << 10;
 
-/// The id of this executable, or `None` if it cannot be read.
-pub(crate) static BUILD: LazyLock<Option<u64>> = LazyLock::new(|| {
-    // The first path works even after an upgrade has replaced the file.
-    let file = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?));
-    file.and_then(|file| identify(file.metadata()?.len(), file)).ok()
+/// The id of the executable or library that has this code. If that cannot be read, the id is random,
+/// so that it differs from all others.
+pub(crate) static BUILD: LazyLock<u64> = LazyLock::new(|| {
+    // The second path works even after an upgrade has replaced the file.
+    let path = library().unwrap_or_else(|| "/proc/self/exe".into());
+    let file = File::open(path).or_else(|_| File::open(current_exe()?));
+    let id = file.and_then(|file| identify(file.metadata()?.len(), file));
+    id.unwrap_or_else(|_| RandomState::new().hash_one(()))
 });
+
+/// Returns the shared library that has this code, as in an extension of an interpreter.
+fn library() -> Option<PathBuf> {
+    let (maps, code) = (read_to_string("/proc/self/maps").ok()?, (library as *const ()).addr());
+    let path = maps.lines().find_map(|line| {
+        let (_, end) = line.split(' ').next()?.split_once('-')?;
+        (code < usize::from_str_radix(end, 16).ok()?).then(|| line.find('/').map(|at| &line[at..]))
+    });
+    path?.map(PathBuf::from).filter(|it| current_exe().is_ok_and(|exe| exe != *it))
+}
 
 fn identify(length: u64, mut file: impl Read) -> io::Result<u64> {
     let (mut head, mut hasher) = (Vec::new(), blake3::Hasher::new());

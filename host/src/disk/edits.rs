@@ -1,78 +1,61 @@
-//! Guards stored values against an edited program, on every way in.
+//! Guards stored values against a changed program, in a start, a snapshot and all offline work.
 //!
-//! ```text
-//!   start, snapshot, restore,  --Found-->  decision  --> a refusal, with its ways out
-//!   recovery, driver switch                   ^      --> a copy, and new records
-//!                                             |
-//!                          CONSENT, BUILD, FIELDS_CHECKED, gN.dropped
-//! ```
+//! 1. A program that would lose a stored field is refused, and so is data that lacks one.
+//! 2. A single node keeps the [results](results) of its acknowledged commands.
+//!
+//! The operator overrides a refusal with its id, in the file `CONSENT` or in the settings.
 
-mod builds;
 pub(crate) mod copy;
-mod decision;
 mod drops;
 mod files;
 mod refusal;
+mod results;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::ops::RangeInclusive;
+use std::path::Path;
 use std::sync::Arc;
 
-use quorate_engine::{GroupStores, HostCore, ReplayReplica, Responders};
-use quorate_replicator::application::Edit;
-use quorate_replicator::{GroupId, OpenError, Position, RestoreError};
-use quorate_storage::{DataDir, Disk, Entry, Index, Inventory, replace_file};
+use quorate_engine::{GroupStores, HostCore, Past, RecoveredCheckpoint, ReplayReplica, Responders};
+use quorate_replicator::application::{Application, Edit, Program};
+use quorate_replicator::{GroupId, OpenError, RestoreError};
+use quorate_storage::{DataDir, Disk, Index, Inventory, replace_file};
 
-use self::builds::Builds;
-use self::decision::{Facts, Verdict, Way, decide};
 use self::drops::Drops;
-use self::files::{CHECKED, CONSENT, drops_file, read, remove, unusable};
+use self::files::{CONSENT, drops_file, read, remove, results_file, unusable};
+use self::results::Owner;
+pub(crate) use self::results::ResultsFile;
 use crate::HostConfig;
 use crate::disk::build_id::BUILD;
+use crate::disk::databases::MakeMachine;
 
-/// Begins the problem `commands_reapplied`.
-pub(crate) const REAPPLIES: &str = "this program applies commands again that another build has \
-    acknowledged, so a changed rule changes their results";
+/// The override that lets another build apply acknowledged commands again.
+const REPLAY: &str = "replay";
 
-/// How the program differs from the checkpoint of one group.
+/// How the program differs from the stored values of one group.
 #[derive(Debug)]
 pub(crate) struct Found {
     group: GroupId,
     checkpoint: Index,
-    pub(crate) edits: Vec<Edit>,
-    pub(crate) replays_other_build: bool,
+    /// The index of the newest values, which are those of the checkpoint unless some are taken.
+    newest: Index,
+    edits: Vec<Edit>,
+    /// Whether the replay may need the override [`REPLAY`].
+    may_lose_results: bool,
 }
 
 impl Found {
+    /// `application` has just restored this checkpoint.
+    pub(crate) fn new(group: GroupId, checkpoint: Index, application: &dyn Application) -> Self {
+        let edits = application.edits();
+        Self { group, checkpoint, newest: checkpoint, edits, may_lose_results: false }
+    }
+
     /// `replica` has just restored its checkpoint.
-    pub(crate) fn of_replica(replica: &mut ReplayReplica) -> Self {
-        Self::new(replica.position(), replica.edits())
+    pub(crate) fn of_replica(replica: &mut ReplayReplica) -> Option<Self> {
+        let position = replica.position();
+        Some(Self::new(position.group, position.index, replica.application()?))
     }
-
-    /// Returns `None` unless `core` has just restored a state. It replays the `foreign` entries.
-    pub(crate) fn of_core<C: Responders>(
-        core: &mut HostCore<C>,
-        foreign: &[Entry],
-    ) -> Option<Self> {
-        let mut found = Self::new(core.position(), core.take_edits()?);
-        for entry in foreign {
-            found.replays_other_build |= core.preview(entry, &mut found.edits);
-        }
-        Some(found)
-    }
-
-    const fn new(Position { group, index, .. }: Position, edits: Vec<Edit>) -> Self {
-        Self { group, checkpoint: index, edits, replays_other_build: false }
-    }
-}
-
-/// What an accepted program asks of its caller.
-#[derive(Debug, Default)]
-struct Accepted {
-    wants_copy: bool,
-    /// The consents with which it may start without the copy.
-    waivers: BTreeSet<String>,
-    needs_consent: bool,
 }
 
 /// The records about edits in one data directory.
@@ -80,106 +63,157 @@ struct Accepted {
 pub(crate) struct Edits {
     root: Arc<dyn Disk>,
     files: Inventory,
-    consent: BTreeSet<String>,
-    was_checked: bool,
-    builds: Builds,
+    /// This run, without its program and its checkpoint.
+    run: Owner,
+    /// The overrides in the settings, and those in the file.
+    overrides: [BTreeSet<String>; 2],
 }
 
 impl Edits {
     pub(crate) fn of(directory: &DataDir, config: &HostConfig) -> Result<Self, OpenError> {
-        let files = Inventory::new(directory.root(), directory.store());
-        let text = |name| read(&files, name).map_err(|error| unusable(name, &error));
-        let consent = format!("{},{}", config.consent, text(CONSENT)?.unwrap_or_default());
+        let (root, store) = (directory.root(), directory.store());
+        let files = Inventory::new(Arc::clone(&root), store);
+        let file = read(&files, CONSENT).map_err(|error| unusable(CONSENT, &error))?;
         let is_in_id = |it: char| it.is_ascii_alphanumeric() || "-_/".contains(it);
+        let ids = |text: &str| text.split(|it| !is_in_id(it)).map(String::from).collect();
+        let run = Owner { store, build: *BUILD, boot: config.boot.clone(), ..Owner::default() };
         Ok(Self {
-            consent: consent.split(|it| !is_in_id(it)).map(String::from).collect(),
-            was_checked: text(CHECKED)?.is_some(),
-            builds: Builds::parse(*BUILD, &text(builds::FILE).ok().flatten().unwrap_or_default()),
-            root: directory.root(),
+            root,
             files,
+            run,
+            overrides: [ids(&config.consent), ids(&file.unwrap_or_default())],
         })
     }
 
-    /// For the empty directory of a restore, which no older release has used.
-    pub(crate) fn checked(self) -> Self {
-        Self { was_checked: true, ..self }
+    /// Adds the override [`REPLAY`], which that for other outcomes includes.
+    pub(crate) fn allow_replay(&mut self) {
+        self.overrides[0].insert(REPLAY.into());
     }
 
-    /// Returns the entries of a group's log that this build replays, and may not have written.
-    pub(crate) fn foreign(&self, group: GroupId, stored: &GroupStores) -> Vec<Entry> {
-        self.builds.foreign(group, checkpoint_of(stored), &stored.recovered.entries)
+    fn allows(&self, id: &str) -> bool {
+        self.overrides.iter().any(|ids| ids.contains(id))
+    }
+
+    /// Tells a core that has just opened how to replay its log. Returns `None` if it has no types.
+    pub(crate) fn prepare<C: Responders>(
+        &self,
+        core: &mut HostCore<C>,
+        log: RangeInclusive<Index>,
+    ) -> Result<Option<(Found, ResultsFile)>, OpenError> {
+        let (group, is_alone) = (core.position().group, core.is_alone());
+        let Some(application) = core.application() else { return Ok(None) };
+        let (found, past, owner) = self.plan((group, log), application, is_alone)?;
+        core.set_past(past);
+        Ok(Some((found, ResultsFile::new(Arc::clone(&self.root), group, owner))))
+    }
+
+    /// Plans the replay of a group whose `application` has just restored its checkpoint.
+    fn plan(
+        &self,
+        (group, log): (GroupId, RangeInclusive<Index>),
+        application: &dyn Application,
+        is_alone: bool,
+    ) -> Result<(Found, Past, Owner), OpenError> {
+        let (name, checkpoint, end) = (results_file(group), log.start() - 1, *log.end());
+        let bytes = self.files.read(&name).map_err(|error| unusable(&name, &error))?;
+        let build = self.run.build ^ application.program();
+        let own = Owner { build, since: checkpoint, ..self.run.clone() };
+        let (mut past, mut own) = results::plan(bytes.as_deref().filter(|_| is_alone), own, end);
+        let mut found = Found::new(group, checkpoint, application);
+        let is_replayable = |index| past.replayable.contains(&index);
+        found.may_lose_results =
+            checkpoint < end && ![checkpoint + 1, end].into_iter().all(is_replayable);
+        if let Some(taken) = past.taken.as_ref().filter(|it| !it.values.is_empty()) {
+            match application.judge_results(&taken.values) {
+                Ok(edits) => {
+                    found.newest = taken.index;
+                    found.edits.extend(edits);
+                }
+                Err(_) if self.allows(REPLAY) => {
+                    (past.taken, own.inherited, found.may_lose_results) = (None, None, true);
+                }
+                Err(problem) => {
+                    return Err(RestoreError::new(format!("{problem}. Or {}", Past::ADVICE)).into());
+                }
+            }
+        }
+        if self.allows(REPLAY) {
+            past.replayable = 0..Index::MAX;
+        }
+        Ok((found, past, own))
+    }
+
+    /// Fails if a start with these machines would refuse the stored `groups`. It writes nothing.
+    pub(crate) fn rehearse(
+        &self,
+        groups: &[GroupStores],
+        machine: MakeMachine<'_>,
+    ) -> Result<(), OpenError> {
+        let mut all = Vec::new();
+        for (group, stored) in (0..).map(GroupId::new).zip(groups) {
+            let (mut machine, log) = (machine(group), replayed(stored));
+            if machine.own_disk().is_some() || machine.application().is_none() {
+                break;
+            }
+            let mut checkpoint = stored.checkpoint()?;
+            let checkpoint = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
+            let mut replica = ReplayReplica::new(group, machine, checkpoint)?;
+            // Only a single node has a file of results.
+            let (found, past, _) =
+                self.plan((group, log.clone()), replica.application().expect("checked"), true)?;
+            let is_guarded = found.may_lose_results || past.taken.is_some();
+            all.push(found);
+            replica.set_past(past);
+            let mut entries =
+                stored.recovered.entries.iter().filter(|it| is_guarded && log.contains(&it.index));
+            entries
+                .try_for_each(|it| replica.advance(it))
+                .map_err(|problem| OpenError::Replay { problem })?;
+        }
+        self.check_offline(&all)
     }
 
     /// Judges data that goes on as a single node, and whose caller keeps the original.
     pub(crate) fn check_offline(&self, found: &[Found]) -> Result<(), OpenError> {
-        self.judge(found, Way::Offline).map(drop)
-    }
-
-    /// Returns the copy of this deployment, if it has all that the `groups` have decided.
-    pub(crate) fn current_copy(&self, data_dir: &Path, groups: &[GroupStores]) -> Option<PathBuf> {
-        let is_unchanged = (0..).map(GroupId::new).zip(groups).all(|(group, stored)| {
-            self.builds.is_unchanged(group, checkpoint_of(stored), &stored.recovered.entries)
-        });
-        Some(copy::place(data_dir, &self.builds)).filter(|it| is_unchanged && copy::is_complete(it))
+        self.judge(found, true, false).map(drop)
     }
 
     /// Judges a snapshot. It needs no copy, because its sender has the data.
-    pub(crate) fn check_snapshot(&self, found: &Found) -> Result<(), OpenError> {
-        let found = std::slice::from_ref(found);
-        self.judge(found, Way::Snapshot)?;
+    pub(crate) fn check_snapshot(&self, found: &[Found]) -> Result<(), OpenError> {
+        self.judge(found, false, true)?;
         self.record_drops(found, true)
     }
 
-    /// Judges a start on logs with these `ends`. On a real disk, `place` has the directory, its
-    /// path, and the bytes that a copy must leave free. Returns the problem `commands_reapplied`.
+    /// Judges a start, and copies the data before an override. On a real disk, `place` has the
+    /// directory, its path, and the bytes that the copy must leave free.
     pub(crate) fn check_start(
-        &mut self,
+        &self,
         found: &[Found],
-        (is_alone, ends): (bool, Vec<Index>),
+        is_alone: bool,
         place: Option<(&DataDir, &Path, u64)>,
-    ) -> Result<Option<String>, OpenError> {
-        let Accepted { wants_copy, waivers, needs_consent } =
-            self.judge(found, if is_alone { Way::SingleStart } else { Way::MemberStart })?;
-        let replays = found.iter().any(|it| it.replays_other_build);
-        let (record, mut problem) = (self.builds.start(ends, wants_copy), None);
-        if let Some((_, data_dir, _)) = place.filter(|_| record.is_some()) {
-            let taken = copy::place(data_dir, &self.builds);
-            copy::vacate(&taken).map_err(|error| unusable(&taken.display().to_string(), &error))?;
-        }
-        if let Some((directory, data_dir, kept_free)) = place.filter(|_| wants_copy) {
-            let copy = copy::place(data_dir, &self.builds);
-            let kept = match copy::make((directory, data_dir), &copy, kept_free) {
-                Ok(()) => format!("the data from before is in {}", copy.display()),
-                Err(error) if waivers.is_empty() => {
-                    format!("the data from before could not be copied: {error}")
+    ) -> Result<(), OpenError> {
+        let loses_fields = self.judge(found, is_alone, false)?;
+        // A `replay` in the settings is for good, and would make a copy at each deployment.
+        let replays_once = self.overrides[1].contains(REPLAY);
+        let is_overridden =
+            loses_fields || replays_once && found.iter().any(|it| it.may_lose_results);
+        if let Some((directory, data_dir, kept_free)) = place.filter(|_| is_overridden) {
+            let number = found.iter().fold(0, |sum: Index, it| sum.saturating_add(it.checkpoint));
+            let copy = data_dir.join(format!("kept-log-{number}"));
+            match copy::make((directory, data_dir), &copy, kept_free) {
+                Ok(()) => {
+                    tracing::warn!("the data from before the override is in {}", copy.display())
                 }
-                Err(error) => {
-                    return Err(RestoreError::new(format!(
-                        "this program drops stored fields, and cannot copy the data first: \
-                         {error}; make room, or, to start without a copy, {}",
-                        refusal::add_consent(&waivers)
-                    ))
-                    .into());
-                }
-            };
-            problem = (is_alone && replays).then(|| format!("{REAPPLIES}; {kept}"));
-            tracing::warn!("{}", problem.as_ref().unwrap_or(&kept));
-        }
-        self.remember(found)?;
-        let has_lost = found.iter().flat_map(|it| &it.edits).any(|it| !it.lost.is_empty());
-        let record = record.filter(|_| place.is_some()).map(|it| (builds::FILE, it));
-        let checked = (!self.was_checked && !has_lost).then(|| (CHECKED, String::new()));
-        self.was_checked |= !has_lost;
-        // A node on a full disk must start all the same.
-        for (name, text) in record.into_iter().chain(checked) {
-            if let Err(error) = replace_file(&*self.root, name, text.as_bytes()) {
-                tracing::warn!("cannot write {name}, which guards the next edit: {error}");
+                Err(error) => tracing::warn!("the override goes ahead without a copy: {error}"),
             }
         }
-        if !needs_consent && let Err(error) = remove(&*self.root, CONSENT) {
+        self.remember(found)?;
+        if (replays_once || !loses_fields)
+            && let Err(error) = remove(&*self.root, CONSENT)
+        {
             tracing::warn!("remove the file {CONSENT}, which is no longer needed: {error}");
         }
-        Ok(problem)
+        Ok(())
     }
 
     /// Records what the next checkpoints will lack.
@@ -200,42 +234,36 @@ impl Edits {
         Ok(())
     }
 
-    fn judge(&self, found: &[Found], way: Way) -> Result<Accepted, OpenError> {
-        let (mut accepted, mut refused, mut lacking) = (Accepted::default(), None, BTreeSet::new());
-        for Found { group, checkpoint, edits, replays_other_build } in found {
+    /// Returns whether the program needs an override that it has.
+    fn judge(&self, found: &[Found], is_alone: bool, is_snapshot: bool) -> Result<bool, OpenError> {
+        let (mut is_overridden, mut refused, mut lacking) = (false, None, BTreeSet::new());
+        for Found { group, newest, edits, .. } in found {
             let drops = self.drops(*group)?;
-            // The log may have the steps of a type that is not active in the checkpoint.
-            accepted.wants_copy |= way.is_alone() && *replays_other_build;
             for edit in edits {
-                let facts = Facts {
-                    edit,
-                    dropped_for: drops.missed_by(edit, *checkpoint, way == Way::Snapshot),
-                    way,
-                    has_consent: false,
-                    was_checked: self.was_checked,
-                    replays_other_build: *replays_other_build,
-                };
-                let id = refusal::consent_id(&facts);
-                let has_consent = self.consent.contains(&id);
-                accepted.needs_consent |= has_consent && decide(&facts) >= Verdict::Copy;
-                let verdict = decide(&Facts { has_consent, ..facts });
-                accepted.wants_copy |= verdict > Verdict::Start;
-                match verdict {
-                    Verdict::Start | Verdict::CopyIfRoom => {}
-                    Verdict::Copy => drop(accepted.waivers.insert(id)),
-                    Verdict::RefuseProgram | Verdict::RefuseData => {
-                        lacking.insert(id);
-                        refused.get_or_insert((*group, facts, verdict));
-                    }
+                let dropped_for = drops.missed_by(edit, *newest, is_snapshot);
+                // A checkpoint has each value as its writer encodes it. So if the active program
+                // must fill a field with its default, another program has left it out.
+                let lacks_data = dropped_for.is_some()
+                    || edit.program == Program::Active && !edit.filled.is_empty();
+                if !lacks_data && edit.lost.is_empty() && edit.unwritten.is_empty() {
+                    continue;
+                }
+                let id = refusal::override_id(edit, dropped_for);
+                // Two members that lack data would outvote the one that has it.
+                if self.allows(&id) && (is_alone || !lacks_data) {
+                    is_overridden = true;
+                } else {
+                    lacking.insert(id);
+                    refused.get_or_insert((*group, edit, lacks_data.then_some(dropped_for)));
                 }
             }
         }
-        match refused {
-            Some((group, facts, verdict)) => {
-                Err(RestoreError::new(refusal::describe((group, &facts, verdict), &lacking)).into())
-            }
-            None => Ok(accepted),
-        }
+        let Some((group, edit, lack)) = refused else { return Ok(is_overridden) };
+        let problem = match lack {
+            Some(dropped_for) => refusal::of_data((group, edit, dropped_for), is_alone, &lacking),
+            None => refusal::of_program(edit, is_alone, &lacking),
+        };
+        Err(RestoreError::new(problem).into())
     }
 
     fn drops(&self, group: GroupId) -> Result<Drops, OpenError> {
@@ -250,6 +278,11 @@ impl Edits {
     }
 }
 
-pub(crate) fn checkpoint_of(stored: &GroupStores) -> Index {
+pub(crate) fn checkpoint_index(stored: &GroupStores) -> Index {
     stored.checkpoints.latest().map_or(0, |it| it.index)
+}
+
+/// Returns the batches that a start replays.
+pub(crate) fn replayed(stored: &GroupStores) -> RangeInclusive<Index> {
+    checkpoint_index(stored) + 1..=stored.recovered.entries.last().map_or(0, |it| it.index)
 }

@@ -11,7 +11,7 @@ use quorate_replicator::{GroupId, OpenError, Position};
 use quorate_storage::{DataDir, Group, LogReader};
 
 use crate::disk::databases::open_copy;
-use crate::disk::edits::{Edits, Found};
+use crate::disk::edits::{self, Edits, Found};
 use crate::offline::{Offline, corrupt, turn, unreplayable};
 use crate::threads::waiters::NoResponders;
 
@@ -68,13 +68,13 @@ impl Offline<'_> {
                     let mut checkpoint = open_copy(group, &mut *machine, stored.checkpoint()?)?;
                     let checkpoint = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
                     let mut replica = ReplayReplica::new(group, machine, checkpoint)?;
-                    edits.push(Found::of_replica(&mut replica));
+                    edits.extend(Found::of_replica(&mut replica));
                     states.push(Newest::Stored(replica.into()));
                     continue;
                 }
                 let skipped = &mut notes.entry(group).or_default().skipped;
                 let mut core = self.begin(group, machine, stored, directory, Vec::new())?;
-                edits.extend(Found::of_core(&mut core, &guard.foreign(group, stored)));
+                edits.extend(guard.prepare(&mut core, edits::replayed(stored))?.map(|it| it.0));
                 core.leave_out(skipped.clone(), forked_at.get(&group).copied());
                 core.tolerate_other_outcomes();
                 if let Err(error) = turn(&mut core) {

@@ -13,6 +13,7 @@ use quorate_storage::{Body, DataMode, Entry, Group, LogReader};
 
 use crate::HostConfig;
 use crate::disk::databases::{MakeMachine, open_copy, open_stopped};
+use crate::disk::edits::{Edits, checkpoint_index};
 use crate::disk::files::Purpose;
 use crate::offline::switch::data_dir_info;
 use crate::offline::{READ_BYTES, corrupt};
@@ -82,8 +83,8 @@ impl<'a> Rehearsal<'a> {
     /// # Errors
     ///
     /// A directory is unreadable or belongs to another state machine, a checkpoint cannot be
-    /// restored, or the previous state machine does not reproduce the history. A difference is not
-    /// an error; see [`RehearsalReport::difference`].
+    /// restored, the previous state machine does not reproduce the history, or a start would refuse
+    /// the new one. A difference is not an error; see [`RehearsalReport::difference`].
     pub fn run(self) -> Result<Vec<RehearsalReport>, OpenError> {
         let stores = self.open(self.data_dir)?;
         let copy = self.since.map(|copy| self.open_copy(copy, &stores)).transpose()?;
@@ -93,7 +94,12 @@ impl<'a> Rehearsal<'a> {
             let earlier = copy.as_ref().map(|copy| &copy.groups[number as usize]);
             self.rehearse_group(&log, own, earlier)
         });
-        reports.collect()
+        let reports: Vec<_> = reports.collect::<Result<_, _>>()?;
+        if reports.iter().all(|it| it.difference.is_none()) {
+            Edits::of(&stores.directory, &HostConfig::default())?
+                .rehearse(&stores.groups, self.machine)?;
+        }
+        Ok(reports)
     }
 
     fn open(&self, directory: &Path) -> Result<Stores, OpenError> {
@@ -264,10 +270,6 @@ impl<'a> GroupLog<'a> {
             difference,
         })
     }
-}
-
-fn checkpoint_index(stores: &GroupStores) -> u64 {
-    stores.checkpoints.latest().map_or(0, |meta| meta.index)
 }
 
 fn unusable(directory: &Path, problem: &str) -> OpenError {

@@ -142,7 +142,7 @@ impl Offline<'_> {
     ) -> Result<(DataDir, Vec<GroupRestored>), OpenError> {
         let (mut chunks, mut found) = (chunks.peekable(), Vec::new());
         let (mut left, mut restored) = (Vec::<HandOver>::new(), Vec::new());
-        let (guard, mut edits) = (Edits::of(&directory, self.config)?.checked(), Vec::new());
+        let (guard, mut edits) = (Edits::of(&directory, self.config)?, Vec::new());
         let mut machines = self.machines(true)?.peekable();
         let router = machines.peek().and_then(|first| first.router());
         let (fork, mut timeline, mut replayed) = (self.timeline_fork()?, None, Vec::new());
@@ -153,10 +153,9 @@ impl Offline<'_> {
         for ((group, backup), machine) in (0..).map(GroupId::new).zip(&head.groups).zip(machines) {
             let mut replica =
                 self.load_checkpoint(&directory, group, machine, backup, &mut chunks)?;
-            let mut edited = Found::of_replica(&mut replica);
+            edits.extend(Found::of_replica(&mut replica));
             let until = until.and_then(|times| times.get(group.number() as usize).copied());
-            replay((&mut replica, &mut edited), group, backup, until, &mut chunks)?;
-            edits.push(edited);
+            replay(&mut replica, group, backup, until, &mut chunks)?;
             found.extend(replica.other_outcomes().cloned());
             restored
                 .push(GroupRestored { position: replica.position(), history: replica.history() });
@@ -247,7 +246,7 @@ impl Offline<'_> {
 
 /// Applies the log of the backup, and then the later batches up to the log time `until`.
 fn replay(
-    (replica, edited): (&mut ReplayReplica, &mut Found),
+    replica: &mut ReplayReplica,
     group: GroupId,
     backup: &BackupGroup,
     mut until: Option<LogTime>,
@@ -273,8 +272,6 @@ fn replay(
             if entry.index - 1 != replica.position().index {
                 return Err(incomplete(replica));
             }
-            // A backup does not say which build has written its log.
-            edited.replays_other_build |= replica.preview(&entry, &mut edited.edits);
             replica.advance(&entry).map_err(|cause| unreplayable(format!("{group}: {cause}")))?;
             if entry.index == end {
                 replica.compare_history(backup.history);

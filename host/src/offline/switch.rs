@@ -36,7 +36,7 @@ use thiserror::Error;
 use crate::disk::damage::marker;
 use crate::disk::damage::opening::open_error;
 use crate::disk::databases::open_stopped;
-use crate::disk::edits::{Edits, Found, REAPPLIES, copy};
+use crate::disk::edits::{Edits, Found, copy, replayed};
 use crate::disk::files::Purpose;
 use crate::disk::generated_key;
 use crate::disk::notes::Notes;
@@ -315,8 +315,6 @@ pub struct PendingSwitch {
     groups: Vec<HandOver>,
     options: SwitchOptions,
     edits: (Edits, Vec<Found>),
-    /// A copy of the present data, which a start has made.
-    copy: Option<PathBuf>,
 }
 
 impl fmt::Debug for PendingSwitch {
@@ -348,8 +346,10 @@ impl Offline<'_> {
         };
         stored.iter_mut().try_for_each(|stored| stored.verify().map(drop))?;
         let notes = Notes::of(&directory).all(self.config.all_groups())?;
-        let guard = Edits::of(&directory, self.config)?;
-        let copy = guard.current_copy(&self.env.data_dir, &stored);
+        let mut guard = Edits::of(&directory, self.config)?;
+        if options.accept_other_outcomes.is_some() {
+            guard.allow_replay();
+        }
         let (groups, found) = match options.forks() {
             true => {
                 let (data, skip) = ((&directory, &guard), &options.skip);
@@ -375,7 +375,6 @@ impl Offline<'_> {
             groups,
             options: options.clone(),
             edits: (guard, found),
-            copy: copy.filter(|_| options.is_consent() && options.backup.is_none()),
         })
     }
 
@@ -390,7 +389,7 @@ impl Offline<'_> {
         let hand_over = |(group, stored)| {
             let mut core =
                 self.begin(group, (self.machine)(group), &stored, directory, Vec::new())?;
-            found.extend(Found::of_core(&mut core, &guard.foreign(group, &stored)));
+            found.extend(guard.prepare(&mut core, replayed(&stored))?.map(|it| it.0));
             core.leave_out(notes.remove(&group).unwrap_or_default().skipped, None);
             turn(&mut core)?;
             core.hand_over(false).map_err(|error| match error {
@@ -409,14 +408,11 @@ impl Offline<'_> {
         leaving: PendingSwitch,
         agrees: &dyn Fn() -> Result<(), SwitchError>,
     ) -> Result<SwitchReport, SwitchError> {
-        let PendingSwitch { mut directory, from, name, groups, options, edits, copy } = leaving;
+        let PendingSwitch { mut directory, from, name, groups, options, edits } = leaving;
         if from == self.driver.name() && !options.allow_same_driver {
             return Err(SwitchError::Same { directory: name, driver: from.into() });
         }
-        let backup = match copy {
-            Some(path) => Backup { path, is_new: false, is_complete: true },
-            None => Backup::begin(&self.env.data_dir, &options)?,
-        };
+        let backup = Backup::begin(&self.env.data_dir, &options)?;
         let bytes = directory.bytes().unwrap_or(0);
         let space = SpaceNeeded {
             directory: name.clone(),
@@ -425,8 +421,7 @@ impl Offline<'_> {
             backup: backup.path.display().to_string(),
             backup_bytes: bytes,
         };
-        let built = backup
-            .fill(&directory, &self.env.data_dir)
+        let built = copy::fill((&directory, &self.env.data_dir), &backup.path)
             .map_err(|error| space.failed("copy the data directory", &error))
             .and_then(|()| self.build(&directory, groups, options.forks(), &space))
             .and_then(|built| agrees().map(|()| built));
@@ -449,9 +444,6 @@ impl Offline<'_> {
         let (node, backup, (guard, found)) = (self.env.node, backup.path, edits);
         if let Err(error) = guard.remember(&found) {
             tracing::warn!("{error}");
-        }
-        if found.iter().any(|it| it.replays_other_build) {
-            tracing::warn!("{REAPPLIES}; the data from before is in {}", backup.display());
         }
         drop(directory);
         self.record_inventory();
@@ -596,8 +588,6 @@ struct Backup {
     path: PathBuf,
     /// Whether the switch created the directory.
     is_new: bool,
-    /// Whether it had the copy before the switch.
-    is_complete: bool,
 }
 
 impl Backup {
@@ -629,18 +619,11 @@ impl Backup {
             // Create it like a data directory: durably, and accessible only to its owner.
             RealDisk::new(&path).create_dir_all("").map_err(io)?;
         }
-        Ok(Self { path, is_new, is_complete: false })
-    }
-
-    fn fill(&self, directory: &DataDir, data_dir: &Path) -> io::Result<()> {
-        if self.is_complete { Ok(()) } else { copy::fill((directory, data_dir), &self.path) }
+        Ok(Self { path, is_new })
     }
 
     /// Removes the backup after a failed switch. Ignores errors, since leftovers only waste space.
     fn remove(&self) {
-        if self.is_complete {
-            return;
-        }
         if self.is_new {
             let _ = fs::remove_dir_all(&self.path);
             return;

@@ -10,6 +10,7 @@ use quorate_storage::{Body, DataMode, Entry, Group, LogReader, Recovered};
 
 use crate::disk::damage::opening;
 use crate::disk::databases::open_copy;
+use crate::disk::edits::Edits;
 use crate::disk::notes::Notes;
 use crate::offline::{Offline, READ_BYTES, corrupt, unreplayable};
 
@@ -86,6 +87,7 @@ impl Offline<'_> {
         Notes::of(&directory).for_start(self.config.all_groups())?;
         let (incarnation, reader) = (directory.store(), log.reader());
         let has_inventory = directory.has_inventory().map_err(opening::open_error)?;
+        Edits::of(&directory, self.config)?.rehearse(&groups, self.machine)?;
         let reports = (0..).zip(groups).map(|(number, stored)| {
             self.verify_group(GroupId::new(number), stored, &reader, incarnation, has_inventory)
         });

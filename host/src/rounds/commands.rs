@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::Packet;
+use quorate_replicator::Position;
 
 use super::Rounds;
 use crate::disk::edits::Found;
@@ -19,8 +20,11 @@ impl Rounds {
     fn check_snapshot(&mut self, group: usize) {
         let GroupSlot { core, effects, .. } = &mut self.groups[group];
         let Some(guard) = &self.edits else { return };
-        let Some(found) = Found::of_core(core, &[]) else { return };
-        if let Err(refusal) = guard.check_snapshot(&found) {
+        let Position { group, index, .. } = core.position();
+        let Some(found) = core.newly_restored().map(|it| Found::new(group, index, it)) else {
+            return;
+        };
+        if let Err(refusal) = guard.check_snapshot(&[found]) {
             core.fail(refusal.to_string(), effects);
         }
     }

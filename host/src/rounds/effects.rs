@@ -105,6 +105,7 @@ impl Rounds {
         if let (Some(index), Some(worker)) = (slot.effects.seal.take(), &mut self.checkpoints) {
             worker.submit(CheckpointWork::Seal(group, index));
         }
+        self.results.iter_mut().for_each(|results| results.take(group, slot));
         slot.answer(now);
         written
     }

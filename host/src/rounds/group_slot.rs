@@ -140,8 +140,11 @@ impl GroupSlot {
     /// Sends the answers and subscription events of the last turn.
     pub(crate) fn answer(&mut self, now: Duration) {
         let Self { core, effects, subscribers, progress_at, .. } = self;
-        for answer in effects.answers.drain(..) {
-            send_answer(core, subscribers, answer);
+        for begun in effects.answers.drain(..).filter_map(send) {
+            match begun {
+                (id, Some(recipient)) => drop(subscribers.insert(id, recipient)),
+                (id, None) => core.unsubscribe(id),
+            }
         }
         for chunk in effects.chunks.drain(..) {
             if chunk.frames.is_empty() {
@@ -174,11 +177,8 @@ impl GroupSlot {
     }
 }
 
-fn send_answer(
-    core: &mut HostCore<Waiters>,
-    subscribers: &mut BTreeMap<SubscriptionId, Recipient>,
-    answer: Answer<Waiters>,
-) {
+/// Sends an answer. Returns the subscription that it begins, with its recipient if that still waits.
+pub(crate) fn send(answer: Answer<Waiters>) -> Option<(SubscriptionId, Option<Recipient>)> {
     // A send fails only if the caller has stopped waiting. The frame's decision still stands.
     match answer {
         Answer::Propose(responder, answer) => drop(responder.send(answer)),
@@ -188,16 +188,10 @@ fn send_answer(
         Answer::Admin(responder, answer) => drop(responder.send(answer)),
         Answer::Subscribe(Subscriber { begun, recipient }, answer) => {
             let id = answer.as_ref().ok().copied();
-            let wanted = begun.send(answer).is_ok();
-            if let Some(id) = id {
-                if wanted {
-                    subscribers.insert(id, recipient);
-                } else {
-                    core.unsubscribe(id);
-                }
-            }
+            return id.zip(Some(begun.send(answer).ok().map(|()| recipient)));
         }
     }
+    None
 }
 
 fn notify(

@@ -37,6 +37,7 @@ impl Rounds {
             joined &= catch_panic(|| command.reply_closed()).is_ok();
         }
         joined &= appliers.join();
+        joined &= self.results.is_none_or(|results| results.worker.join());
         joined &= watchdog.join();
         joined &= fetches.join();
         joined &= checkpoints.is_none_or(Worker::join);

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -28,6 +29,8 @@ pub(crate) struct Watchdog {
     inbox: Arc<Inbox<Command>>,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
+    /// How many writes hold answers back. A round cannot time those calls out.
+    pub(crate) held: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
@@ -45,7 +48,8 @@ impl Watchdog {
         inbox: Arc<Inbox<Command>>,
         clock: Arc<dyn Clock>,
     ) -> io::Result<Arc<Self>> {
-        let watchdog = Arc::new(Self { inbox, clock, state: Mutex::default() });
+        let watchdog =
+            Arc::new(Self { inbox, clock, state: Mutex::default(), held: Arc::default() });
         // In lockstep, no caller runs while a round blocks.
         if watchdog.inbox.is_lockstep() {
             return Ok(watchdog);
@@ -79,7 +83,8 @@ impl Watchdog {
 
     /// Wakes the overdue calls if a round blocks. Returns whether any call waits.
     fn check(&self) -> bool {
-        let now = self.inbox.is_blocked_for(INTERVAL).then(|| self.clock.now());
+        let is_blocked = self.inbox.is_blocked_for(INTERVAL) || self.held.load(SeqCst) > 0;
+        let now = is_blocked.then(|| self.clock.now());
         let mut state = self.state();
         if state.free.len() == state.slots.len() {
             (state.slots, state.free, state.is_checking) = (Vec::new(), Vec::new(), false);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// How one replicated type of this program differs from a checkpoint.
+/// How one replicated type of this program differs from stored values.
 ///
 /// A *path* lists the field names from the root of a value, with `*` for the items of a list or a
 /// map, as in `users.*.mail`.
@@ -17,16 +17,16 @@ pub struct Edit {
     pub shape: u64,
     /// How that shape relates to the active one.
     pub program: Program,
-    /// The paths with stored content that this program does not write.
+    /// The paths with stored content that this program drops, although it does not declare that.
     pub lost: BTreeSet<String>,
-    /// Those of them that it still reads, as for a migration.
+    /// The lines of code that would declare it.
+    pub removal: String,
+    /// The paths whose content it drops as declared.
+    pub removed: BTreeSet<String>,
+    /// The paths whose content it reads, but does not write.
     pub unwritten: BTreeSet<String>,
-    /// Whether it also ignores a zero or a `false` that is probably a default.
-    pub drops_zeros: bool,
-    /// The paths that this program writes, and the checkpoint lacks.
+    /// The paths that this program writes, and the stored values lack.
     pub filled: BTreeSet<String>,
-    /// A field of the active commands that this program lacks, beside one that it adds.
-    pub renamed_in_commands: Option<String>,
 }
 
 /// How the shape of a type relates to the one that is active in a checkpoint.
@@ -35,11 +35,9 @@ pub struct Edit {
 pub enum Program {
     /// It is that shape.
     Active,
-    /// It has the same version, and the checkpoint is too old to record a shape.
-    Unrecorded,
     /// It has a newer version.
     NewVersion,
-    /// It has the same version, but other fields or commands.
+    /// It has the same version, and may have other fields or commands.
     #[default]
     Other,
 }

@@ -5,7 +5,6 @@ use rmp_serde::MSGPACK_EXT_STRUCT_NAME;
 use rmp_serde::decode::Error;
 use serde::de::{self, DeserializeSeed, Error as _, Unexpected, Visitor};
 
-use super::ignored::skipping;
 use super::reader::{Reader, Rest, Token, Wanted};
 
 type Visited<'de, V> = Result<<V as Visitor<'de>>::Value, Error>;
@@ -85,12 +84,8 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
 
     wanting! {
         Any: deserialize_any deserialize_unit deserialize_map
-        deserialize_bytes deserialize_byte_buf
+        deserialize_bytes deserialize_byte_buf deserialize_ignored_any
         deserialize_char deserialize_str deserialize_string deserialize_identifier
-    }
-
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Visited<'de, V> {
-        skipping(self.rest(), || self.visit(Wanted::Any, visitor))
     }
 
     fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Visited<'de, V> {

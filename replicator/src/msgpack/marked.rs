@@ -11,7 +11,6 @@ use serde::Deserialize;
 use serde::de::value::SeqDeserializer;
 use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Unexpected, Visitor};
 
-use super::ignored::skipping;
 use super::reader::{Reader, Rest, Token, Wanted};
 
 /// The one byte that begins no MessagePack value.
@@ -135,11 +134,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
         deserialize_unit deserialize_unit_struct(&str)
         deserialize_map deserialize_struct(&str, &[&str]) deserialize_bytes deserialize_byte_buf
-        deserialize_char
-    }
-
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Visited<'de, V> {
-        skipping(self.reader.rest(), || self.visit(Wanted::Any, visitor))
+        deserialize_char deserialize_ignored_any
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Visited<'de, V> {

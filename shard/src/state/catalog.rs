@@ -7,7 +7,6 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_replicator::application::Edit;
 use quorate_replicator::frozen_text::NOT_ACTIVE;
 use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
@@ -200,11 +199,6 @@ pub(crate) struct GroupTypes {
     /// Describes the first unstable encoding that was found. It is never cleared, because only a
     /// change of the program can fix it.
     pub(crate) unstable: OnceLock<String>,
-    /// How this program differs from the restored checkpoint, and what of that it drops.
-    pub(crate) edits: OnceLock<Vec<Edit>>,
-    pub(crate) dropped: OnceLock<String>,
-    /// Describes the first field that this program has ignored in a command.
-    pub(crate) ignored: OnceLock<String>,
 }
 
 /// The outboxes that have effects, each with when this node last saw it advance.
@@ -233,11 +227,6 @@ impl GroupTypes {
 
     pub(super) fn has_values(&self) -> bool {
         self.usage.lock().unwrap_or_else(PoisonError::into_inner).values().any(|it| it.values > 0)
-    }
-
-    pub(super) fn has_values_of(&self, name: &str) -> bool {
-        let usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
-        usage.get(name).is_some_and(|it| it.values > 0)
     }
 
     /// Like [`Catalog::version_for`], but returns `None` instead of an error if the type is not

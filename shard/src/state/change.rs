@@ -110,6 +110,7 @@ fn changed(
         held.changed_in = core.journal.generation();
         types.changed(shard, held.name);
     }
+    types.unstored.changed((shard.key().clone(), held.name), types.before_batch.index + 1);
     let (name, deadline) = (held.name, held.value.deadline().map(schedule));
     write_row(name, deadline, context).expect("the row does not grow, or its room was checked");
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
-use quorate_replicator::application::{Digests, Review};
-use quorate_replicator::{CheckpointPairs, GroupId, LogTime, Pair, Position};
+use quorate_replicator::application::{Digests, Edit, Review};
+use quorate_replicator::{CheckpointPairs, GroupId, Pair, Position};
 
 use super::catalog::{Catalog, Definition, GroupTypes, Shape, ValueId};
 use super::encoding::Encoding;
@@ -13,6 +13,7 @@ use super::panics::{catching, on_deep_stack};
 use super::recent_steps::RecentSteps;
 use super::steps::Steps;
 use super::stored::{self, Stored};
+use super::unstored::Unstored;
 use crate::store::layout;
 use crate::store::shard::Shard;
 use crate::{envelope, legacy};
@@ -27,8 +28,9 @@ pub(crate) struct TypesState {
     pub(crate) recent: RecentSteps,
     /// The protocol version of the restored checkpoint, or 0.
     pub(crate) restored_under: u8,
-    /// The earliest deadline of a value in that checkpoint.
-    pub(crate) restored_deadline: Option<LogTime>,
+    /// How this program differs from that checkpoint.
+    pub(crate) edits: Vec<Edit>,
+    pub(crate) unstored: Unstored,
     /// The encoding of the marked values in checkpoints.
     pub(super) marked: Encoding,
     /// The types that become active at the end of the current batch.
@@ -52,7 +54,8 @@ impl TypesState {
             steps: Steps::default(),
             recent: RecentSteps::default(),
             restored_under: 0,
-            restored_deadline: None,
+            edits: Vec::new(),
+            unstored: Unstored::default(),
             marked: Encoding::Guessed,
             defined: Vec::new(),
             changed: BTreeMap::new(),
@@ -107,6 +110,7 @@ impl TypesState {
     /// If a value cannot be stored, the iterator panics, unless the host has taken the
     /// [review](Self::review).
     pub(crate) fn begin_checkpoint(&mut self, program: u64) -> CheckpointPairs {
+        self.unstored.has_overflowed = false;
         let image = |(id, shard): (ValueId, Arc<Shard>)| {
             let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
             let image = catching(|| state.values.sketch(id.1, self.marked).transpose()).flatten();

@@ -10,7 +10,7 @@ use super::wire::{
     self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT,
     EFFECTS_DONE, RELEASE_EFFECTS, REMOVE,
 };
-use super::{hidden_fields, old_commands, outbox};
+use super::{hidden_fields, outbox};
 use crate::access::Permission;
 use crate::envelope::{self, decode_body, write_body};
 use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
@@ -36,7 +36,7 @@ impl TypesExtension {
                 let own = self.0.get(name).map_err(|problem| {
                     format!("{problem}, at least until a checkpoint covers its last command")
                 })?;
-                old_commands::check(own, &types.group, command).map_err(|problem| {
+                (own.since)(command).map_err(|problem| {
                     format!(
                         "the command cannot be decoded as one of type `{name}`: {problem:.160}; \
                          is it from another version of the program?"

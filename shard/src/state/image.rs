@@ -12,12 +12,11 @@ mod entries;
 
 use std::any::{Any, TypeId};
 use std::borrow::Cow;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use quorate_replicator::RestoreError;
-use quorate_replicator::msgpack::{MARK, recording_ignored, split_at_extensions};
+use quorate_replicator::msgpack::{MARK, split_at_extensions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,8 +29,6 @@ use super::encoding::unstable::Unstable;
 use super::encoding::writer::{Error, Header, Writer, Written};
 use super::encoding::{Encoding, decode_nested, difference};
 use super::panics::catching;
-use super::schema::Schema;
-use super::schema::paths::{self, Paths};
 use super::stored_map::{self, EntryEcho, Frozen, Pairs, pair_key};
 use crate::limits::STORED_DEPTH_MAX;
 
@@ -237,61 +234,14 @@ impl fmt::Debug for Image {
     }
 }
 
-/// The bytes from which a value was decoded, and the addresses in them, or in its pairs, that serde
-/// has ignored.
-pub(super) struct Decoded {
-    whole: Vec<u8>,
-    ignored: BTreeSet<usize>,
-}
-
-impl Decoded {
-    /// Adds the paths in which the stored `pairs` differ from the `image` of the decoded value.
-    pub(super) fn compare(
-        &self,
-        (pairs, image): (&Pairs, &Image),
-        schema: &Schema,
-        paths: &mut Paths,
-    ) -> Result<(), RestoreError> {
-        let again = image.pairs().map_err(RestoreError::new)?;
-        let whole = joined(&image.fields, &again).map_err(RestoreError::new)?;
-        let written = paths::Encoded { whole: &whole, pairs: &again };
-        let stored = paths::Encoded { whole: &self.whole, pairs };
-        let matters = |keys: &[&str]| {
-            let entries = pairs.iter().filter(|_| image.encoding == Encoding::Plain);
-            let entries = entries.map(|(key, entry)| (key.clone(), hiding(keys, entry))).collect();
-            let fields = hiding(keys, &self.whole);
-            let reload =
-                || (image.reload)(&fields, &Arc::new(entries), image.encoding)?.finish()?.pairs();
-            catching(reload).flatten().ok().is_none_or(|without| without != again)
-        };
-        schema.compare((stored, &self.ignored), Some((written, &matters)), paths);
-        Ok(())
-    }
-}
-
-/// Copies `bytes`, with unknown names in place of those `keys` that lie within them.
-fn hiding(keys: &[&str], bytes: &[u8]) -> Vec<u8> {
-    let mut copy = bytes.to_vec();
-    for key in keys.iter().filter(|key| bytes.as_ptr_range().contains(&key.as_ptr())) {
-        copy[key.as_ptr().addr() - bytes.as_ptr().addr()..][..key.len()].fill(1);
-    }
-    copy
-}
-
-/// Decodes a value from its pairs. `marked` is the encoding of the checkpoint's marked values.
-pub(super) fn restore<T: Serialize + DeserializeOwned>(
-    pairs: &Arc<Pairs>,
-    marked: Encoding,
-) -> Result<(T, Image, Decoded), String> {
+/// Returns the encoding of a stored value, and its bytes for [`decode_joined`]. `marked` is the
+/// encoding of the checkpoint's marked values.
+pub(super) fn whole(pairs: &Pairs, marked: Encoding) -> Result<(Encoding, Vec<u8>), String> {
     let fields = fields_of(pairs);
-    let (encoding, whole) = match Encoding::of(&fields) {
+    Ok(match Encoding::of(&fields) {
         Encoding::Plain => (Encoding::Plain, fields),
         _ => (marked, with_entries(&fields, pairs)?),
-    };
-    let (value, ignored) = recording_ignored(|| decode_joined::<T>(&whole, pairs));
-    let value = value?;
-    let image = Sketch::of(&value, encoding)?.finish()?;
-    Ok((value, image, Decoded { whole, ignored }))
+    })
 }
 
 fn fields_of(pairs: &Pairs) -> Vec<u8> {
@@ -310,7 +260,10 @@ fn joined<'a>(fields: &'a [u8], entries: &Pairs) -> Result<Cow<'a, [u8]>, String
     }
 }
 
-fn decode_joined<T: DeserializeOwned>(whole: &[u8], entries: &Arc<Pairs>) -> Result<T, String> {
+pub(super) fn decode_joined<T: DeserializeOwned>(
+    whole: &[u8],
+    entries: &Arc<Pairs>,
+) -> Result<T, String> {
     let decode = || decode_nested(whole, STORED_DEPTH_MAX);
     match Encoding::of(whole) {
         Encoding::Plain => stored_map::restoring(entries, decode),

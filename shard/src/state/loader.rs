@@ -8,13 +8,13 @@ use quorate_replicator::{RestoreError, ShardKey};
 use super::catalog::{Catalog, describe};
 use super::checkpoint::TypesState;
 use super::encoding::Encoding;
+use super::losses::Losses;
 use super::panics::on_deep_stack;
 use super::registry::{ADD_DEFAULTS, Registry, Type};
 use super::row::{self, TABLE};
-use super::schema::paths::Paths;
 use super::stored_map::Pairs;
 use super::wire::CATALOG_DEPTH_MAX;
-use super::{edits, outbox};
+use super::{edits, image, outbox};
 use crate::checkpoint::shard_loader::damaged;
 use crate::envelope;
 use crate::store::shard::{Shard, ShardView};
@@ -29,7 +29,7 @@ pub(crate) struct ValueLoader<'a> {
     /// The values that are not decoded yet. The last may be incomplete.
     pending: Vec<(Arc<Shard>, &'a Type, Pairs)>,
     pending_bytes: usize,
-    paths: BTreeMap<&'static str, Paths>,
+    losses: BTreeMap<&'static str, Losses>,
 }
 
 impl<'a> ValueLoader<'a> {
@@ -39,7 +39,7 @@ impl<'a> ValueLoader<'a> {
             types: TypesState::new(),
             pending: Vec::new(),
             pending_bytes: 0,
-            paths: BTreeMap::new(),
+            losses: BTreeMap::new(),
         }
     }
 
@@ -107,25 +107,24 @@ impl<'a> ValueLoader<'a> {
                 "this program cannot decode {value}: {problem}; {ADD_DEFAULTS}"
             ))
         };
-        let (value, image, decoded) =
-            (own.restore)(&pairs, self.types.marked).map_err(unreadable)?;
+        let (encoding, whole) = image::whole(&pairs, self.types.marked).map_err(unreadable)?;
+        let value = (own.decode)(&whole, &pairs).map_err(unreadable)?;
+        let image = value.sketch(encoding).and_then(image::Sketch::finish).map_err(unreadable)?;
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
         let row = state.cold.is_none().then(|| state.row(TABLE, own.name.as_bytes())).flatten();
         if !row.is_some_and(|row| row::is_valid(row.view())) || state.values.get(id.1).is_some() {
             return Err(damaged("value", &id.0));
         }
-        let deadline = row.and_then(|row| row.view().deadline());
-        state.values.insert(own.name, value, image.encoding());
-        let TypesState { group, stored, corrections, restored_deadline, .. } = &mut self.types;
-        *restored_deadline = restored_deadline.iter().copied().chain(deadline).min();
-        outbox::list(group, own.name, shard.key(), ShardView { state: &state });
-        group.with_usage(own.name, |usage| usage.values += 1);
+        let TypesState { group, stored, corrections, .. } = &mut self.types;
         let mut stored = stored.lock().unwrap_or_else(PoisonError::into_inner);
         let changes = stored.restored(&id, image, &pairs, group).map_err(unreadable)?;
         if !changes.is_empty() {
-            let paths = self.paths.entry(own.name).or_default();
-            decoded.compare((&pairs, stored.image(&id)), &own.schema, paths)?;
+            let entries = if encoding == Encoding::Plain { pairs } else { Arc::default() };
+            self.losses.entry(own.name).or_default().add(own, (&whole, &entries), &*value);
         }
+        state.values.insert(own.name, value, encoding);
+        outbox::list(group, own.name, shard.key(), ShardView { state: &state });
+        group.with_usage(own.name, |usage| usage.values += 1);
         corrections.extend(changes);
         Ok(())
     }
@@ -142,13 +141,12 @@ impl<'a> ValueLoader<'a> {
                 return Err(damaged("value", shard.key()));
             }
         }
-        let group = &self.types.group;
-        let found =
-            group.edits.get_or_init(|| edits::find(self.registry, &group.catalog(), self.paths));
-        if let Some(dropped) = edits::dropped(found) {
-            tracing::warn!("{dropped}");
-            group.dropped.get_or_init(|| dropped);
-        }
+        let catalog = self.types.group.catalog();
+        let edit = |own: &Type| {
+            edits::of_checkpoint(own, &catalog, self.losses.remove(own.name).unwrap_or_default())
+        };
+        self.types.edits = self.registry.iter().filter_map(edit).collect();
+        drop(catalog);
         Ok(self.types)
     }
 }

@@ -1,6 +1,7 @@
 //! The types of this program.
 
-use std::any::{Any, TypeId};
+use std::any::{Any, TypeId, type_name};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -10,7 +11,6 @@ use bytes::Bytes;
 use super::catalog::{Definition, GroupTypes, Shape, short_hash};
 use super::codecs::{Codec, Codecs, replicable};
 use super::encoding::{Encoding, decode_request};
-use super::image::{Decoded, Image};
 use super::query::Queries;
 use super::replicated::Replicated;
 use super::schema::Schema;
@@ -24,7 +24,8 @@ use crate::limits::{COMMANDS_MAX, DEFAULT_BYTES_MAX, TYPE_NAME_BYTES_MAX, TYPES_
 pub(super) const ADD_DEFAULTS: &str = "if another version of the program has stored it, give new \
     fields a `#[serde(default)]`, and keep the names and types of the others";
 
-type Restore = fn(&Arc<Pairs>, Encoding) -> Result<(Box<dyn Value>, Image, Decoded), String>;
+/// Decodes a stored value. In the plain encoding, the pairs have the entries of its maps.
+type Decode = fn(&[u8], &Arc<Pairs>) -> Result<Box<dyn Value>, String>;
 
 /// Decodes a default, or returns that of this program.
 type Create = fn(Option<&[u8]>) -> Result<Box<dyn Value>, String>;
@@ -51,8 +52,10 @@ pub(crate) struct Type {
     sampled_reply_bytes: AtomicUsize,
     /// The versions that have a migration.
     migrations: Vec<u32>,
+    removed: &'static [(u32, &'static str)],
+    rust_name: &'static str,
     pub(super) create: Create,
-    pub(super) restore: Restore,
+    pub(super) decode: Decode,
     /// Decodes a command, and returns the version that has introduced it.
     pub(super) since: fn(&[u8]) -> Result<u32, String>,
     pub(super) answer: Answer,
@@ -83,6 +86,8 @@ impl Type {
             guessed_default,
             sampled_reply_bytes: AtomicUsize::new(0),
             migrations: T::MIGRATIONS.iter().map(|(version, _)| *version).collect(),
+            removed: T::REMOVED,
+            rust_name: type_name::<T>(),
             id: TypeId::of::<T>(),
             name: T::NAME,
             definition: Definition { version: T::VERSION, commands: commands.collect() },
@@ -95,10 +100,7 @@ impl Type {
             create: |default| {
                 Ok(Box::new(default.map_or_else(|| Ok(T::default()), decode_request)?))
             },
-            restore: |pairs, marked| {
-                image::restore::<T>(pairs, marked)
-                    .map(|(value, image, decoded)| (Box::new(value) as _, image, decoded))
-            },
+            decode: |whole, pairs| Ok(Box::new(image::decode_joined::<T>(whole, pairs)?)),
             since: |command| decode_request(command).map(|it| T::since(&it)),
             answer: Box::new(move |value, name, query, is_compared| {
                 let value = (value as &dyn Any).downcast_ref().expect("a name has one type");
@@ -139,6 +141,19 @@ impl Type {
     pub(super) fn migrates(&self, from: u32, to: u32) -> bool {
         self.migrations.iter().any(|version| from < *version && *version <= to)
     }
+
+    /// Returns whether the program declares that it has removed a field after this version.
+    pub(super) fn has_removed(&self, path: &str, after: u32) -> bool {
+        self.removed.iter().any(|(version, removed)| *version > after && *removed == path)
+    }
+
+    /// Returns the lines that declare the removal of further fields after this version.
+    pub(super) fn removal(&self, paths: &BTreeSet<String>, after: u32) -> String {
+        let version = self.version().max(after + 1);
+        let all = self.removed.iter().copied().chain(paths.iter().map(|it| (version, it.as_str())));
+        let all = Vec::from_iter(all);
+        format!("const VERSION: u32 = {version}; const REMOVED: &[(u32, &str)] = &{all:?};")
+    }
 }
 
 /// The registered types.
@@ -160,6 +175,10 @@ impl Registry {
                 && added.migrations.iter().all(|it| (2..=T::VERSION).contains(it)),
             "the migrations of type `{name}` must be in order, for versions from 2 to its `VERSION`"
         );
+        assert!(
+            T::REMOVED.iter().all(|(version, _)| (2..=T::VERSION).contains(version)),
+            "the versions in `REMOVED` of type `{name}` must be from 2 to its `VERSION`"
+        );
         let commands = added.definition.commands.len();
         assert!(commands <= COMMANDS_MAX, "type `{name}` has more than {COMMANDS_MAX} commands");
         assert!(self.get(name).is_err(), "two registered types are named `{name}`");
@@ -179,6 +198,11 @@ impl Registry {
     pub(crate) fn program(&self) -> u64 {
         let hash = |own: &Type| short_hash(&[own.name.as_bytes(), &own.shape.hash.to_le_bytes()]);
         self.iter().fold(0, |program, own| program ^ hash(own))
+    }
+
+    /// Like [`program`](Self::program), but also tells apart the Rust types of one executable.
+    pub(crate) fn rust_types(&self) -> u64 {
+        self.iter().fold(self.program(), |all, own| all ^ short_hash(&[own.rust_name.as_bytes()]))
     }
 
     /// Returns the components that the types add to the name of the machine.
@@ -207,39 +231,45 @@ impl Registry {
     ) -> Result<(), String> {
         let Ok(own) = self.get(name) else { return Ok(()) };
         let Definition { version, commands } = &own.definition;
-        // A later version may drop a field on purpose.
-        let same_version = shape.filter(|shape| shape.version == *version);
-        let field = same_version.and_then(|shape| own.shape.commands.lacks(&shape.commands));
         let is_newer = *version > active.version;
+        let mut parts = shape.map(|it| own.shape.commands.lacks(&it.commands)).unwrap_or_default();
+        // A command with a variant that a later version has dropped fails to decode, so only a
+        // dropped field could go unnoticed.
+        parts.retain(|path, is_field| {
+            !is_newer || *is_field && !own.has_removed(path, active.version)
+        });
         let is_needed = |command: &&String| {
             let is_dropped = |shape: &Shape| shape.commands.lacks_variant(command);
             !(shape.is_some_and(is_dropped) || is_newer && is_alone && is_dropped(&own.shape))
         };
-        let lacks = match (active.commands.difference(commands).find(is_needed), field) {
-            _ if *version < active.version => format!("version {}", active.version),
-            (Some(command), _) => format!("the command `{command:.64}`"),
-            (None, Some(field)) => format!("`{field:.64}` in the commands"),
-            (None, None) => {
-                let default = (own.create)(shape.and_then(|shape| shape.default.as_deref()));
-                return default.map(drop).map_err(|problem| {
-                    format!(
-                        "this program cannot decode the first value of `{name}`: \
+        let lacks =
+            match (active.commands.difference(commands).find(is_needed), parts.keys().next()) {
+                _ if *version < active.version => format!("version {}", active.version),
+                (Some(command), _) => format!("the command `{command:.64}`"),
+                (None, Some(path)) => format!("`{path:.200}` in the commands"),
+                (None, None) => {
+                    let default = (own.create)(shape.and_then(|shape| shape.default.as_deref()));
+                    return default.map(drop).map_err(|problem| {
+                        format!(
+                            "this program cannot decode the first value of `{name}`: \
                      {problem:.200}; {ADD_DEFAULTS}"
-                    )
-                });
-            }
-        };
+                        )
+                    });
+                }
+            };
+        let fields = BTreeSet::from_iter(parts.into_iter().filter(|it| it.1).map(|it| it.0));
+        let attribute = if is_alone { "alias" } else { "rename" };
+        let keep = format!("keep it, or its name as `#[serde({attribute} = \"…\")]`");
         let advice = match (is_newer, is_alone) {
-            _ if *version < active.version => "run the newest version of the program",
-            (true, true) => "keep `Command` an ordinary enum",
-            (true, false) => "keep it, because other members of a cluster may still send it",
-            (false, true) => {
-                "run the program that has it; a new one must keep it, or its name as \
-                 `#[serde(alias = \"…\")]`; to drop it, raise `VERSION`"
+            _ if *version < active.version => "run the newest version of the program".into(),
+            _ if !fields.is_empty() => {
+                let removal = own.removal(&fields, active.version);
+                format!("{keep}; to drop it, declare that in `impl Replicated`: `{removal}`")
             }
-            (false, false) => {
-                "run a program that has it, or that has its name as `#[serde(rename = \"…\")]`"
-            }
+            (true, true) => "keep `Command` an ordinary enum".into(),
+            (true, false) => "keep it, because other members of a cluster may still send it".into(),
+            (false, true) => format!("{keep}; to drop it, raise `VERSION`"),
+            (false, false) => keep,
         };
         Err(format!("the group uses {lacks} of type `{name}`, which this program lacks; {advice}"))
     }

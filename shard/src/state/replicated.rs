@@ -41,6 +41,13 @@ pub trait Replicated: Default + Serialize + DeserializeOwned + Send + Sync + 'st
     /// deterministic, and must stay as they are.
     const MIGRATIONS: &'static [Migration<Self>] = &[];
 
+    /// The fields that this program drops on purpose, each with the version that has removed it:
+    /// `&[(2, "users.*.fax")]`.
+    ///
+    /// A program does not start if it would lose any other stored field, or a field of the active
+    /// commands. The refusal prints the entry. Keep it while any data or backup has the field.
+    const REMOVED: &'static [(u32, &'static str)] = &[];
+
     /// A request to change the value. A group accepts a new variant or field once all members have
     /// it.
     type Command: Serialize + DeserializeOwned;

@@ -1,11 +1,11 @@
 //! The fields and variants that a type can decode, as far as serde reveals them.
 
 mod discovery;
-mod node;
-pub(super) mod paths;
+pub(super) mod node;
 mod probe;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::zip;
 
 use quorate_replicator::msgpack::{Form, Outline};
 use serde::de::DeserializeOwned;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use self::node::{Id, Node};
 use super::fields::Entry;
+use super::losses::join;
 
 /// A graph of nodes, whose first is the type itself. An empty one reveals nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ impl Schema {
     }
 
     /// Returns the node within all options and newtypes.
-    fn unwrapped(&self, id: Id) -> &Node {
+    pub(super) fn unwrapped(&self, id: Id) -> &Node {
         self.wrappers(id).last().unwrap_or(&Node::Hidden)
     }
 
@@ -140,63 +141,51 @@ impl Schema {
         }
     }
 
-    pub(super) fn has_field(&self, name: &str) -> bool {
-        self.0.iter().any(|node| matches!(node, Node::Struct(fields) if fields.contains_key(name)))
-    }
-
     /// Returns whether the type is known to be an enum without this variant.
     pub(super) fn lacks_variant(&self, name: &str) -> bool {
         matches!(self.node(0), Node::Enum(variants) if !variants.contains_key(name))
     }
 
-    /// Returns a field or variant of `other` that this schema is known to lack.
-    pub(super) fn lacks<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
-        self.find_lacking(other, false)
-    }
-
-    /// Returns a field of `other` that this schema lacks in a struct to which it adds another.
-    pub(super) fn renames<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
-        self.find_lacking(other, true)
-    }
-
-    fn find_lacking<'a>(&'a self, other: &'a Self, only_renamed: bool) -> Option<&'a str> {
-        let (mut seen, mut pending) = (BTreeSet::new(), vec![(0, 0)]);
-        while let Some(ids @ (own, theirs)) = pending.pop() {
-            match (self.node(own), other.node(theirs)) {
+    /// Returns the path of each part of `other` that this schema is known to lack, and whether that
+    /// part is a field, as opposed to a variant.
+    pub(super) fn lacks(&self, other: &Self) -> BTreeMap<String, bool> {
+        let (mut seen, mut lacking) = (BTreeSet::new(), BTreeMap::new());
+        let mut pending = vec![((0, 0), String::new())];
+        while let Some((ids @ (own, theirs), path)) = pending.pop() {
+            let items = |ids: (&Id, &Id)| ((*ids.0, *ids.1), join(&path, "*"));
+            match (self.unwrapped(own), other.unwrapped(theirs)) {
                 _ if !seen.insert(ids) => {}
-                (Node::Optional(own) | Node::Newtype(own), _) => pending.push((*own, theirs)),
-                (_, Node::Optional(theirs) | Node::Newtype(theirs)) => pending.push((own, *theirs)),
-                (Node::List(own), Node::List(theirs)) => pending.push((*own, *theirs)),
-                (Node::Map(own), Node::Map(theirs)) => {
-                    pending.extend(std::iter::zip(*own, *theirs))
-                }
+                (Node::List(own), Node::List(theirs)) => pending.push(items((own, theirs))),
+                (Node::Map(own), Node::Map(theirs)) => pending.extend(zip(own, theirs).map(items)),
                 (Node::Tuple(own), Node::Tuple(theirs)) => {
-                    pending.extend(own.iter().copied().zip(theirs.clone()))
+                    pending.extend(zip(own, theirs).map(items))
                 }
                 (node @ Node::Struct(own), Node::Struct(theirs))
                 | (node @ Node::Enum(own), Node::Enum(theirs)) => {
-                    let adds_field = matches!(node, Node::Struct(_))
-                        && own.keys().any(|name| !theirs.contains_key(name));
                     for (name, theirs) in theirs {
-                        match own.get(name) {
-                            Some(own) => pending.push((*own, *theirs)),
-                            None if adds_field || !only_renamed => return Some(name),
-                            None => {}
+                        match (own.get(name), join(&path, name)) {
+                            (Some(own), path) => pending.push(((*own, *theirs), path)),
+                            (None, path) => {
+                                lacking.extend([(path, matches!(node, Node::Struct(_)))])
+                            }
                         }
                     }
                 }
-                (Node::Tagged(_, own), Node::Tagged(_, theirs)) if !only_renamed => {
+                (Node::Tagged(_, own), Node::Tagged(_, theirs)) => {
                     for (name, theirs) in theirs {
-                        let lacking =
-                            own.get(name).map_or(Some(name), |own| theirs.difference(own).next());
-                        if let Some(lacking) = lacking {
-                            return Some(lacking);
+                        match (own.get(name), join(&path, name)) {
+                            (Some(own), path) => {
+                                lacking.extend(
+                                    theirs.difference(own).map(|it| (join(&path, it), true)),
+                                );
+                            }
+                            (None, path) => lacking.extend([(path, false)]),
                         }
                     }
                 }
                 _ => {}
             }
         }
-        None
+        lacking
     }
 }

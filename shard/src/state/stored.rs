@@ -114,11 +114,6 @@ impl Stored {
         Ok(put.chain(gone.into_iter().map(|it| Pair::remove(key(it)))).collect())
     }
 
-    /// Returns the image of a value that was restored.
-    pub(super) fn image(&self, id: &ValueId) -> &Image {
-        &self.values[id].image
-    }
-
     fn record(&mut self, id: &ValueId, new: Option<Image>, change: Change, group: &GroupTypes) {
         let old = self.values.remove(id);
         let bytes_before = old.as_ref().map_or(0, |old| old.sum.bytes);

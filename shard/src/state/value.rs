@@ -5,6 +5,7 @@ use std::any::Any;
 use quorate_replicator::LogTime;
 
 use super::context::Context;
+use super::encoding::writer::{Writer, Written};
 use super::encoding::{Encoding, decode_request};
 use super::image::Sketch;
 use super::replicated::Replicated;
@@ -31,6 +32,8 @@ pub(crate) trait Value: Any + Send + Sync {
     fn download(&self, encoding: Encoding, is_compared: bool) -> Result<Vec<u8>, String>;
 
     fn sketch(&self, encoding: Encoding) -> Result<Sketch, String>;
+
+    fn write(&self, writer: &mut Writer) -> Written;
 }
 
 impl<T: Replicated> Value for T {
@@ -66,6 +69,10 @@ impl<T: Replicated> Value for T {
 
     fn sketch(&self, encoding: Encoding) -> Result<Sketch, String> {
         Sketch::of(self, encoding)
+    }
+
+    fn write(&self, writer: &mut Writer) -> Written {
+        writer.value(self)
     }
 }
 

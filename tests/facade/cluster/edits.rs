@@ -1,7 +1,9 @@
 //! A developer edits a type, and starts the program on its old data.
 
 mod generated;
+mod losses;
 mod members;
+mod results;
 mod single;
 
 use quorate::Node;
@@ -44,7 +46,8 @@ enum One {
     Add,
 }
 
-/// Each command adds a user. The reply is whether that is user number `MARKED`.
+/// Each command adds a user. The reply is whether that is user number `MARKED`. Version 3 declares
+/// the removal of `mail` from users and commands.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(bound = "")]
 struct Users<
@@ -67,6 +70,7 @@ impl<U: Part, C: Part, const V: u32, const MARKED: usize, O: Part> Replicated
 {
     const NAME: &str = "users";
     const VERSION: u32 = V;
+    const REMOVED: &[(u32, &str)] = if V > 2 { &[(3, "all.*.mail"), (3, "mail")] } else { &[] };
     type Command = C;
     type Reply = bool;
 
@@ -86,12 +90,4 @@ async fn add_users(node: &Node, count: usize) {
 async fn addresses<const MARKED: usize>(node: &Node) -> usize {
     let users = node.state::<Edited<MARKED>>(&shard()).within(MINUTE);
     users.read(|it| it.all.values().filter(|user| user.mail.is_some()).count()).await.unwrap()
-}
-
-fn problem(node: &Node, kind: &str) -> Option<String> {
-    node.status().problems.into_iter().find(|it| it.kind == kind).map(|it| it.message)
-}
-
-fn drops_fields(node: &Node) -> bool {
-    problem(node, "fields_dropped").is_some_and(|it| it.contains("mail`"))
 }

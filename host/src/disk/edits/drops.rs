@@ -60,16 +60,17 @@ impl Drops {
     pub(super) fn after(&self, edits: &[Edit], checkpoint: Index, is_snapshot: bool) -> Self {
         let mut after = Self::default();
         for edit in edits.iter().filter(|it| it.program == Program::NewVersion) {
+            let lost = || edit.lost.iter().chain(&edit.removed).chain(&edit.unwritten);
             let stays = |earlier: &&Dropped| match is_snapshot {
-                true => earlier.shape == edit.shape && edit.lost.is_empty(),
+                true => earlier.shape == edit.shape && lost().count() == 0,
                 false => earlier.version <= edit.version && earlier.whole_at < checkpoint,
             };
             let mut dropped = self.0.get(edit.name).filter(stays).cloned();
-            if !edit.lost.is_empty() {
+            if lost().count() > 0 {
                 let now = dropped
                     .get_or_insert_with(|| Dropped { whole_at: checkpoint, ..Dropped::default() });
                 (now.version, now.shape) = (edit.version, edit.shape);
-                now.paths.extend(edit.lost.iter().map(|path| ascii(path)));
+                now.paths.extend(lost().map(|path| ascii(path)));
             }
             if let Some(dropped) = dropped {
                 after.0.entry(edit.name.into()).or_insert(dropped);

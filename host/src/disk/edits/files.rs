@@ -5,18 +5,21 @@ use std::io;
 use quorate_replicator::{GroupId, OpenError};
 use quorate_storage::{Disk, Inventory};
 
-use super::{builds, drops};
+use super::drops;
 
 /// The operator writes the ids of accepted edits into this file. A start that needs none of them
 /// removes it, so that it cannot accept a later loss.
 pub(super) const CONSENT: &str = "CONSENT";
 
-/// This empty file shows that a start has found no lost path.
-pub(super) const CHECKED: &str = "FIELDS_CHECKED";
+const RESULTS: &str = "RESULTS";
 
 /// Returns whether a file of the data directory is one that guards edits.
 pub(super) fn is_record(name: &str) -> bool {
-    [CHECKED, builds::FILE].contains(&name) || name.ends_with(drops::SUFFIX)
+    name.starts_with(RESULTS) || name.ends_with(drops::SUFFIX)
+}
+
+pub(super) fn results_file(group: GroupId) -> String {
+    if group.number() == 0 { RESULTS.into() } else { format!("{RESULTS}.{group}") }
 }
 
 pub(super) fn drops_file(group: GroupId) -> String {

@@ -21,7 +21,7 @@ use super::known_types::{Order, has_lock};
 use super::legacy::guessed::{Guesses, Site, has_random_order};
 use super::set_aside::{self, PLACEHOLDER};
 use super::spelling::is_negative_zero;
-use crate::limits::VALUE_DEPTH_MAX;
+use crate::limits::{REQUEST_DEPTH_MAX, VALUE_DEPTH_MAX};
 
 const NIL: u8 = 0xc0;
 
@@ -107,6 +107,14 @@ impl Writer {
             guesses: None,
             has_lock: None,
         }
+    }
+
+    /// Returns a writer that nests no deeper than a command may, so that any stack suffices.
+    pub(crate) fn shallow(bytes_max: usize) -> Self {
+        let mut writer =
+            Self { depth: VALUE_DEPTH_MAX - REQUEST_DEPTH_MAX, ..Self::new(bytes_max) };
+        writer.findings.depth = writer.depth;
+        writer
     }
 
     /// Appends a value.

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 /// The place of a node in its schema. One beyond the end stands for [`Node::Hidden`].
-pub(super) type Id = u32;
+pub(in crate::state) type Id = u32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Node {
+pub(in crate::state) enum Node {
     /// Serde reveals nothing, as for an untagged enum or a struct with a flattened field.
     Hidden,
     Scalar,

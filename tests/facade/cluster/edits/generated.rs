@@ -1,12 +1,13 @@
 //! Deploys edits between generated programs, and rolls them back.
 //!
-//! 1. Every serving node reads what was written, unless a newer version has dropped it.
-//! 2. After a refusal, its advice restores the service and the data.
-//! 3. A program that reads all stored fields starts.
-//! 4. No node with the right values is outvoted.
-//! 5. A deployment leaves at most one copy, and after a `close` nothing is applied again.
+//! 1. Every serving node reads what was acknowledged, unless `REMOVED` or an override drops it.
+//! 2. On a single node, a kill gives the verdict and the values of a close.
+//! 3. A program that reads and writes all stored fields starts.
+//! 4. After a refusal, the earlier program has the data, and the advice works.
+//! 5. A rehearsal fails whenever the start does.
+//! 6. No node with the right values is outvoted.
 //!
-//! The only losses that go unnoticed are those that serde hides.
+//! The module `results` adds large values, power cuts, and a kill at each disk operation.
 
 mod programs;
 mod site;
@@ -19,7 +20,6 @@ use tokio::time::sleep;
 
 use self::programs::{AnyValue, Field, Program, Read, edits};
 use self::site::Site;
-use super::problem;
 use crate::cluster::{MINUTE, shard};
 
 const FIRST: NodeId = NodeId::new(1);
@@ -60,15 +60,21 @@ impl Story {
         let number = if is_zero { 0 } else { self.writes };
         let state = self.site.node(id).state::<AnyValue>(&shard()).within(MINUTE);
         state.propose((field, number)).await.unwrap();
-        self.model.insert(field, (number, self.site.program(id)));
+        let program = self.site.program(id);
+        self.model.insert(field, (number + program.fee, program));
     }
 
-    /// Writes all fields of the program that all nodes run, and stores them in checkpoints.
-    async fn fill(&mut self, is_zero: bool) {
+    /// Writes all fields of the program that all nodes run.
+    async fn write_all(&mut self, is_zero: bool) {
         self.steps.push(format!("all fields are written; zero: {is_zero}"));
         for field in self.site.program(FIRST).fields() {
             self.write(FIRST, field, is_zero).await;
         }
+    }
+
+    /// Writes all fields, and stores them in checkpoints.
+    async fn fill(&mut self, is_zero: bool) {
+        self.write_all(is_zero).await;
         for id in self.site.ids() {
             let node = self.site.node(id);
             node.ready(MINUTE).await.unwrap();
@@ -76,14 +82,13 @@ impl Story {
         }
     }
 
-    /// Returns the fields that a node has lost, although its version has not dropped them.
+    /// Returns the fields that a node has lost, although its program does not declare that.
     async fn losses(&self, id: NodeId) -> Vec<Field> {
         let state = self.site.node(id).state::<AnyValue>(&shard()).within(MINUTE);
         let read = state.query(Read).await.unwrap_or_else(|error| panic!("{id}: {error}"));
         let program = self.site.program(id);
         let lost = self.model.iter().filter(|(field, (number, writer))| {
-            let is_dropped = program.version > writer.version && !program.reads(writer, **field);
-            read.get(field).unwrap_or(&0) != number && !is_dropped
+            read.get(field).unwrap_or(&0) != number && !program.declares(writer, **field)
         });
         lost.map(|(field, _)| *field).collect()
     }
@@ -113,72 +118,69 @@ impl Story {
             Stop::CrashAfterCheckpoint => node.checkpoint(MINUTE).await.unwrap(),
             _ => self.write(id, Field::Common, false).await,
         }
-        let copies = self.site.copies();
-        if let Err(refusal) = self.site.start(id, program, "").await {
+        let rehearsed = self.site.rehearse(program).await;
+        let started = self.site.start(id, program, "").await;
+        assert!(rehearsed.is_none_or(|it| it == started.is_ok()), "{rehearsed:?}, {started:?}");
+        if let Err(refusal) = started {
             self.steps.push(refusal.clone());
             self.site.start(id, earlier, "").await.unwrap();
             return Err(refusal);
         }
-        let replayed = problem(&self.site.node(id), "commands_reapplied");
-        assert!(stop != Stop::Close || replayed.is_none(), "{replayed:?}");
         for _ in 0..if stop == Stop::CrashLoop { 3 } else { 0 } {
             self.write(id, Field::Common, false).await;
             self.site.start(id, program, "").await.unwrap();
         }
-        assert!(self.site.copies() <= copies + 1);
+        assert_eq!(self.site.copies(), 0);
         Ok(())
     }
 }
 
-fn reads_all(old: &Program, new: &Program) -> bool {
-    old.fields().all(|field| new.reads(old, field))
+fn keeps_all(old: &Program, new: &Program) -> bool {
+    old.fields().all(|field| new.reads(old, field) || new.declares(old, field))
 }
 
 /// Returns whether `new` must start on the data of `old`. Only the first item of a list has zeros.
 fn is_innocent(old: &Program, new: &Program) -> bool {
-    let has_base_shape = new.has_base_schema() && new.fragment != "Unwritten";
+    let has_active_shape = new.has_base_schema() && new.version == old.version;
     let looks_like_a_loss = match old.fragment {
         // Nothing shows that the constant was derived, unless the shape stays.
-        "Derived" => !has_base_shape,
+        "Derived" => !has_active_shape && new.fragment != "Derived",
         // Nothing shows that a field was skipped, unless the shape changes.
-        "Skipping" => has_base_shape && new.fragment != "Skipping" && old.place == "a list",
-        "Unwritten" => has_base_shape,
+        "Skipping" => has_active_shape && new.fragment != "Skipping" && old.place == "a list",
+        "Unwritten" => has_active_shape && new.fragment != "Unwritten",
         _ => false,
     };
-    let keeps_all = new.version == old.version && reads_all(old, new) && !looks_like_a_loss;
-    new.version > old.version || keeps_all
+    new.version >= old.version && keeps_all(old, new) && !looks_like_a_loss
+}
+
+/// Returns whether `new` has started on the data of `old`, after a close or after a kill.
+async fn starts([old, new]: [Program; 2], stop: Stop) -> bool {
+    let mut story = Story::new(Site::on_simulated_disk(old).await, old.to_string());
+    story.write_all(false).await;
+    let deployed = story.deploy(FIRST, new, stop).await;
+    story.check().await;
+    let Err(refusal) = deployed else { return true };
+    assert!(!is_innocent(&old, &new) || stop != Stop::Close && old.fragment == "Derived");
+    if new.version >= old.version {
+        story.site.start(FIRST, new, refusal.split('"').nth(1).unwrap()).await.unwrap();
+    }
+    false
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_edit_keeps_the_data_or_is_refused_unless_serde_hides_the_loss() {
-    let (edits, mut refused, mut unnoticed) = (edits(), 0, 0);
-    assert_eq!(edits.len(), 1936);
+async fn each_edit_keeps_the_data_or_is_refused_after_a_close_and_after_a_kill() {
+    let (edits, mut refused) = (edits(), 0);
+    assert_eq!(edits.len(), 3700);
     // A prime step meets each fragment in each place.
-    for [old, new] in edits.into_iter().step_by(budget(7, 1, 1)) {
-        let mut story = Story::new(Site::simulated("local", 1, old).await, old.to_string());
-        story.fill(false).await;
-        let Err(refusal) = story.deploy(FIRST, new, Stop::Close).await else {
-            let is_whole = reads_all(&old, &new);
-            let is_reported = problem(&story.site.node(FIRST), "fields_dropped").is_some();
-            assert_eq!(!is_whole && !is_reported, !is_whole && new.hides_losses());
-            let may_lose = !is_whole && new.hides_losses();
-            // A program with the active shape starts, and keeps a copy.
-            let has_copy = is_reported && new.fragment == "Unwritten";
-            assert!(story.losses(FIRST).await.is_empty() || may_lose || has_copy);
-            unnoticed += usize::from(may_lose);
-            continue;
-        };
-        refused += 1;
-        assert!(!is_innocent(&old, &new));
-        story.check().await;
-        if new.version == old.version {
-            let consent = refusal.split('"').nth(1).unwrap();
-            story.site.start(FIRST, new, consent).await.unwrap();
-            let is_reported = problem(&story.site.node(FIRST), "fields_dropped").is_some();
-            assert!(is_reported || reads_all(&old, &new));
-        }
+    for edit @ [old, new] in edits.into_iter().step_by(budget(13, 1, 1)) {
+        let after_close = starts(edit, Stop::Close).await;
+        let after_kill = starts(edit, Stop::CrashBeforeCheckpoint).await;
+        // Only a checkpoint knows the active shape, which tells these from a loss.
+        let needs_shape = ["Derived", "Skipping", "Unwritten"].contains(&old.fragment);
+        assert!(after_close == after_kill || needs_shape, "{old} to {new}");
+        refused += usize::from(!after_close);
     }
-    println!("{refused} edits are refused, and {unnoticed} lose data unnoticed");
+    println!("{refused} edits are refused");
 }
 
 /// Rolls an edit out to some nodes, back, and forward again.
@@ -191,7 +193,8 @@ async fn roll(story: &mut Story, [old, new]: [Program; 2], rng: &mut fastrand::R
         for id in &ids[..rng.usize(1..=ids.len())] {
             let has_content = story.model.values().all(|(number, _)| *number > 0);
             let refusal = story.deploy(*id, program, stops[rng.usize(..4)]).await.err();
-            let must_start = turn == 0 && has_content && is_innocent(&old, &new);
+            let must_start =
+                turn == 0 && has_content && is_innocent(&old, &new) && old.fragment != "Derived";
             assert!(refusal.is_none() || !must_start);
             story.check().await;
         }
@@ -217,16 +220,9 @@ async fn roll(story: &mut Story, [old, new]: [Program; 2], rng: &mut fastrand::R
     story.check().await;
 }
 
-/// Draws an edit in which serde hides no loss, in either direction.
 fn draw(rng: &mut fastrand::Rng) -> [Program; 2] {
-    // The members of a cluster refuse `Unwritten`, which a test of its own shows.
-    let is_visible = |old: &Program, new: &Program| {
-        (reads_all(old, new) || !new.hides_losses()) && new.fragment != "Unwritten"
-    };
     let mut all = edits();
-    all.retain(|[old, new]| {
-        old.version <= new.version && is_visible(old, new) && is_visible(new, old)
-    });
+    all.retain(|[old, new]| old.version <= new.version);
     rng.choice(all).unwrap()
 }
 
@@ -235,8 +231,11 @@ async fn members_lose_nothing_in_rollouts_and_rollbacks() {
     for seed in 0..budget(12, 100, 300) {
         let mut rng = fastrand::Rng::with_seed(seed);
         // In one executable, members with the same shape would compare their encodings.
+        // Their rules must be the same, too.
         let differs = |[old, new]: &[Program; 2]| {
-            old.version != new.version || !old.has_base_schema() || !new.has_base_schema()
+            let has_same_shape = old.has_base_schema() && new.has_base_schema()
+                || old.hides_fields() && new.hides_fields();
+            (old.version != new.version || !has_same_shape) && old.fee == new.fee
         };
         let edit = std::iter::repeat_with(|| draw(&mut rng)).find(differs).unwrap();
         let driver = if seed % 4 == 3 { "quorum" } else { "raft" };
@@ -273,11 +272,11 @@ async fn member_refuses_a_field_that_its_migration_would_miss() {
 
 #[tokio::test(start_paused = true)]
 async fn new_member_refuses_a_snapshot_that_lacks_a_field_or_would_lose_one() {
-    let [old, moved, removed] = [("Base", 1), ("Moved", 1), ("Removed", 2)].map(program);
+    let [old, moved, removed] = [("Base", 1), ("Moved", 1), ("Declared", 2)].map(program);
     let mut story = Story::new(Site::simulated("raft", 3, old).await, old.to_string());
     story.fill(false).await;
     let (id, started) = story.join(moved).await;
-    assert!(started.unwrap_err().contains("neither reads nor writes the stored field `x`"));
+    assert!(started.unwrap_err().contains("would lose the stored field `x`"));
     story.site.start(id, old, "").await.unwrap();
     story.check().await;
 
@@ -295,7 +294,8 @@ async fn new_member_refuses_a_snapshot_that_lacks_a_field_or_would_lose_one() {
 async fn majority_that_has_dropped_a_field_refuses_the_rollback_and_a_correction() {
     let drops = |[old, new]: &[Program; 2]| {
         ["Base", "Skipping"].contains(&old.fragment)
-            && (old.version, new.version, new.fragment) == (1, 2, "Removed")
+            && (old.version, new.version, new.fragment) == (1, 2, "Declared")
+            && !new.hides_fields()
     };
     for [old, new] in edits().into_iter().filter(drops) {
         let mut story = Story::new(Site::simulated("raft", 3, old).await, old.to_string());

@@ -9,7 +9,7 @@ use quorate::state::Replicated;
 use quorate::testing::{Cluster, ClusterBuilder, LinkFaults};
 use tokio::time::{sleep, timeout};
 
-use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields};
+use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses};
 use crate::cluster::{MINUTE, add, start};
 
 const FIRST: NodeId = NodeId::new(1);
@@ -66,20 +66,18 @@ async fn member_must_keep_a_command() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_names_a_dropped_field_of_its_checkpoint_or_of_a_snapshot() {
+async fn member_drops_a_field_of_its_checkpoint_or_of_a_snapshot_only_if_it_is_declared() {
     let mut cluster = before_edit::<Users<Renamed, Both, 2>>("raft", 3).await;
     sleep(MINUTE).await;
+    let refusal = cluster.restart(FIRST).await.unwrap_err().to_string();
+    assert!(refusal.contains(r#"&[(2, "all.*.mail")]"#) && refusal.contains("rename"), "{refusal}");
+
+    let mut cluster = before_edit::<Users<Renamed, Both, 3>>("raft", 3).await;
+    sleep(MINUTE).await;
     restart(&mut cluster, FIRST).await;
-    cluster
-        .node(FIRST)
-        .backend()
-        .admin()
-        .transfer(crate::cluster::GROUP, FIRST, MINUTE)
-        .await
-        .unwrap();
     let new = cluster.join().await.unwrap();
     add(cluster.node(FIRST), cluster.node(new)).await;
-    assert_eq!(Vec::from_iter(cluster.nodes().map(drops_fields)), [true, false, false, true]);
+    assert_eq!(addresses::<0>(cluster.node(NodeId::new(2))).await, 3);
 }
 
 /// Closes a member while its peers need five seconds to answer, and starts it without a field.

@@ -10,18 +10,16 @@ use quorate::testing::TokioClock;
 use quorate::{CloseError, Config, LogTime, Node, NodeBuilder, ShardKey, StateMachine, Timeline};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Both, Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields, problem, shard,
-};
+use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses, shard};
 use crate::cluster::MINUTE;
 
-const DRIVERS: [&str; 3] = ["local", "raft", "quorum"];
+pub(super) const DRIVERS: [&str; 3] = ["local", "raft", "quorum"];
 
-struct Data(Config, tempfile::TempDir);
+pub(super) struct Data(pub(super) Config, tempfile::TempDir);
 
 impl Data {
     /// Returns the data of three commands. Only a node that `closes` makes a checkpoint.
-    async fn new(driver: &str, closes: bool) -> Self {
+    pub(super) async fn new(driver: &str, closes: bool) -> Self {
         let data = Self::empty(driver);
         let node = data.open::<Users>().await;
         add_users(&node, 3).await;
@@ -29,7 +27,7 @@ impl Data {
         data
     }
 
-    fn empty(driver: &str) -> Self {
+    pub(super) fn empty(driver: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut config = Config::in_dir(folder.path().join("data"));
         (config.driver.kind, config.log.segment_bytes) = (driver.into(), 8 << 20);
@@ -38,36 +36,24 @@ impl Data {
         Self(config, folder)
     }
 
-    /// Lets the next start take this executable for a new build.
-    fn rebuild(&self) {
-        std::fs::write(self.0.node.data_dir.join("BUILD"), "1 0").unwrap();
-    }
-
-    /// Opens and closes the node. Returns whether it has replayed commands of another build.
-    async fn reapplies<T: Replicated>(&self) -> bool {
-        let node = self.open::<T>().await;
-        let is_reported = problem(&node, "commands_reapplied").is_some();
-        node.close().await.map(|()| is_reported).unwrap()
-    }
-
-    fn builder<T: Replicated>(&self) -> NodeBuilder {
+    pub(super) fn builder<T: Replicated>(&self) -> NodeBuilder {
         NodeBuilder::new(self.0.clone()).clock(Arc::new(TokioClock::new())).register::<T>()
     }
 
-    async fn open<T: Replicated>(&self) -> Node {
+    pub(super) async fn open<T: Replicated>(&self) -> Node {
         self.builder::<T>().open().await.unwrap()
     }
 
-    async fn refusal<T: Replicated>(&self) -> String {
+    pub(super) async fn refusal<T: Replicated>(&self) -> String {
         self.builder::<T>().open().await.unwrap_err().to_string()
     }
 }
 
-fn machine<T: Replicated>(_: quorate::GroupId) -> Box<dyn StateMachine> {
+pub(super) fn machine<T: Replicated>(_: quorate::GroupId) -> Box<dyn StateMachine> {
     Box::new(builtin::shards().register::<T>().build().0)
 }
 
-fn named(folder: &Path, prefix: &str) -> Vec<PathBuf> {
+pub(super) fn named(folder: &Path, prefix: &str) -> Vec<PathBuf> {
     let all = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
     all.filter(|it| it.file_name().to_str().unwrap().starts_with(prefix))
         .map(|it| it.path())
@@ -89,7 +75,7 @@ async fn other_reply_opens_after_a_close_and_is_no_damage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn consent_accepts_the_reported_difference_once_and_no_other() {
+async fn override_accepts_the_reported_difference_once_and_no_other() {
     for driver in DRIVERS {
         let data = Data::new(driver, false).await;
         let refusal = data.refusal::<Edited<1>>().await;
@@ -109,15 +95,14 @@ async fn consent_accepts_the_reported_difference_once_and_no_other() {
             assert_eq!(named(&data.0.node.data_dir, "data.before").len(), 1);
             // The copy is guarded, too, once it has taken the place of the directory.
             let copy = data.0.node.data_dir.join("data.before-switch-1");
-            assert!(copy.join("FIELDS_CHECKED").exists(), "{driver}");
+            assert!(copy.join("RESULTS").exists(), "{driver}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn consent_in_a_file_works_once_and_uses_the_copy_of_the_deployment() {
+async fn override_in_a_file_works_once() {
     let data = Data::new("raft", false).await;
-    data.rebuild();
     let (refusal, directory) = (data.refusal::<Edited<1>>().await, &data.0.node.data_dir);
     // PowerShell writes this.
     let text = format!("\u{feff}\"{}\"\r\n", refusal.split('"').nth(1).unwrap());
@@ -125,7 +110,7 @@ async fn consent_in_a_file_works_once_and_uses_the_copy_of_the_deployment() {
     std::fs::write(directory.join("CONSENT"), bytes).unwrap();
     assert_eq!(addresses::<1>(&data.open::<Edited<1>>().await).await, 3);
     let counts = ["kept-", "data.before", "CONSENT"].map(|it| named(directory, it).len());
-    assert_eq!(counts, [1, 0, 0]);
+    assert_eq!(counts, [0, 1, 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,74 +156,51 @@ async fn renamed_field_needs_an_alias() {
         data.builder::<Users<Derived>>(),
         data.builder::<Users<Aliased>>(),
     ] {
-        let node = innocent.open().await.unwrap();
-        assert!(!drops_fields(&node));
-        node.close().await.unwrap();
+        innocent.open().await.unwrap().close().await.unwrap();
     }
     // A rollback would lose the field under its new name.
     assert!(data.refusal::<Users>().await.contains("`all.*.email`"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropped_field_of_a_new_version_or_of_released_data_stays_in_a_copy() {
-    for (driver, is_released) in [("local", false), ("raft", true), ("quorum", false)] {
-        let mut data = Data::new(driver, true).await;
-        if is_released {
-            std::fs::remove_file(data.0.node.data_dir.join("FIELDS_CHECKED")).unwrap();
+async fn new_version_drops_only_the_fields_that_it_declares_and_makes_no_copy() {
+    for (driver, closes) in DRIVERS.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let data = Data::new(driver, closes).await;
+        let refusal = data.refusal::<Users<Renamed, Both, 2>>().await;
+        let lines =
+            r#"const VERSION: u32 = 2; const REMOVED: &[(u32, &str)] = &[(2, "all.*.mail")];"#;
+        assert!(refusal.contains(lines), "{refusal}");
+        data.open::<Users<Renamed, Both, 3>>().await.close().await.unwrap();
+        assert_eq!(named(&data.0.node.data_dir, "kept-").len(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn override_drops_a_field_once_after_a_copy() {
+    for closes in [true, false] {
+        let mut data = Data::new("local", closes).await;
+        let (refusal, directory) = (data.refusal::<Users<Renamed>>().await, &data.0.node.data_dir);
+        std::fs::write(directory.join("CONSENT"), refusal.split('"').nth(1).unwrap()).unwrap();
+        for _ in 0..2 {
+            data.open::<Users<Renamed>>().await.close().await.unwrap();
         }
-        for is_first in [true, false] {
-            let node = match is_released {
-                true => data.open::<Users<Renamed>>().await,
-                false => data.open::<Users<Renamed, Both, 2>>().await,
-            };
-            assert_eq!(drops_fields(&node), is_first);
-            node.close().await.unwrap();
-        }
-        [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-").try_into().unwrap();
+        assert_eq!(named(directory, "CONSENT").len(), 0);
+        [data.0.node.data_dir] = named(directory, "kept-log-").try_into().unwrap();
         assert_eq!(addresses::<0>(&data.open::<Users>().await).await, 3);
     }
 }
 
 /// A rule that changes only the value: new users have no address.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct NoMail {
+pub(super) struct NoMail {
     mail: Option<String>,
-}
-
-#[tokio::test(start_paused = true)]
-async fn replay_by_another_build_is_reported_and_leaves_a_copy_with_the_old_results() {
-    for driver in DRIVERS {
-        assert!(!Data::new(driver, false).await.reapplies::<Users>().await, "the same build");
-        let mut data = Data::new(driver, false).await;
-        data.rebuild();
-        assert!(data.reapplies::<Users<NoMail>>().await, "{driver}");
-        assert!(!data.reapplies::<Users<NoMail>>().await, "{driver}");
-        [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-log-").try_into().unwrap();
-        // The edited program starts on the copy by mistake.
-        assert!(data.reapplies::<Users<NoMail>>().await, "{driver}");
-        [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-log-").try_into().unwrap();
-        assert_eq!(addresses::<0>(&data.open::<Users>().await).await, 3);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn rebuild_of_a_checkpoint_from_the_log_of_another_build_leaves_a_copy() {
-    let data = Data::new("local", true).await;
-    data.rebuild();
-    assert!(!data.reapplies::<Users>().await);
-    std::fs::write(data.0.node.data_dir.join("checkpoint/g0.redb"), [7; 8192]).unwrap();
-    let (node, mut config) = (data.open::<Users>().await, data.0.clone());
-    let message = problem(&node, "commands_reapplied").unwrap();
-    config.node.data_dir = message.split_once(" is in ").unwrap().1.into();
-    let copy = Data(config, tempfile::tempdir().unwrap());
-    assert_eq!(addresses::<0>(&copy.open::<Users>().await).await, 3);
 }
 
 /// Counts its deadlines and migrations.
 #[derive(Default, Serialize, Deserialize)]
-struct Timer<const VERSION: u32>(Option<LogTime>, u32);
+struct Timer<const VERSION: u32, const STEP: u32 = 1>(Option<LogTime>, u32);
 
-impl<const V: u32> Replicated for Timer<V> {
+impl<const V: u32, const STEP: u32> Replicated for Timer<V, STEP> {
     const NAME: &str = "timer";
     const VERSION: u32 = V;
     const MIGRATIONS: &[Migration<Self>] = if V > 1 { &[(2, Self::on_deadline)] } else { &[] };
@@ -254,12 +216,12 @@ impl<const V: u32> Replicated for Timer<V> {
     }
 
     fn on_deadline(&mut self, _: &Context) {
-        *self = Self(None, self.1 + 1);
+        *self = Self(None, self.1 + STEP);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn deadline_or_migration_of_another_build_is_reported_but_its_other_frames_are_not() {
+async fn deadline_or_migration_of_another_build_keeps_its_result() {
     for (has_deadline, migrates) in [(true, false), (false, true), (false, false)] {
         let data = Data::empty("local");
         let node = data.open::<Timer<1>>().await;
@@ -270,8 +232,10 @@ async fn deadline_or_migration_of_another_build_is_reported_but_its_other_frames
         tokio::time::sleep(MINUTE / 3).await;
         node.kv().put(&shard(), b"key", b"", PutOptions::default()).await.unwrap();
         node.backend().close().await.unwrap();
-        data.rebuild();
-        assert_eq!(data.reapplies::<Timer<2>>().await, has_deadline || migrates);
+        let node = data.open::<Timer<2, 10>>().await;
+        let count = node.state::<Timer<2, 10>>(&shard()).read(|it| it.1).await.unwrap();
+        // Unless the earlier program has migrated the value, this one does.
+        assert_eq!(count, if migrates { 1 } else { u32::from(has_deadline) + 10 });
     }
 }
 
@@ -324,35 +288,16 @@ async fn rollback_drops_a_zero_only_if_that_is_the_default() {
         fn apply(&mut self, (): (), _: &Context) {}
     }
 
-    async fn starts<F: super::Part>() -> bool {
+    async fn starts<F: super::Part>(closes: bool) -> bool {
         let data = Data::empty("local");
         let node = data.open::<Slot<F>>().await;
         node.state::<Slot<F>>(&shard()).propose(()).await.unwrap();
-        node.close().await.unwrap();
-        let Ok(node) = data.builder::<Earlier>().open().await else { return false };
-        node.status().problems.is_empty() && named(&data.0.node.data_dir, "kept-").len() == 1
+        if closes { node.close().await } else { node.backend().close().await }.unwrap();
+        data.builder::<Earlier>().open().await.is_ok()
     }
-    assert!(starts::<u64>().await && !starts::<Option<u64>>().await);
-}
-
-#[tokio::test(start_paused = true)]
-async fn deployment_never_takes_the_copy_of_another_for_its_own() {
-    // The name of a copy counts the entries, and two nodes do not always write equally many.
-    for _ in 0..50 {
-        let [data, other] = [Data::new("local", false).await, Data::new("local", false).await];
-        other.rebuild();
-        assert!(other.reapplies::<Users>().await);
-        let [copy] = named(&other.0.node.data_dir, "kept-").try_into().unwrap();
-        let (name, data_dir) = (copy.file_name().unwrap(), &data.0.node.data_dir);
-        std::fs::rename(&copy, data_dir.join(name)).unwrap();
-        data.rebuild();
-        assert!(data.reapplies::<Users>().await);
-        assert_eq!(named(data_dir, "kept-").len(), 2);
-        if named(data_dir, name.to_str().unwrap()).len() == 2 {
-            return;
-        }
+    for closes in [true, false] {
+        assert!(starts::<u64>(closes).await && !starts::<Option<u64>>(closes).await);
     }
-    panic!("the two copies never have the same name");
 }
 
 #[tokio::test(start_paused = true)]
@@ -394,7 +339,7 @@ async fn close_reports_a_checkpoint_that_has_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn switch_and_recovery_lose_a_field_only_with_a_consent() {
+async fn switch_and_recovery_lose_a_field_only_with_an_override() {
     for recovers in [false, true] {
         let (mut data, mut options) = (Data::new("raft", true).await, SwitchOptions::default());
         (options.from_this_replica, options.allow_same_driver) = (recovers, true);
@@ -412,18 +357,7 @@ async fn switch_and_recovery_lose_a_field_only_with_a_consent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_version_reports_a_field_with_content_that_it_ignores_in_a_command() {
-    for mail in [None, Mail::default().mail] {
-        let (data, has_content) = (Data::empty("local"), mail.is_some());
-        let node = data.open::<Users<Mail, Mail>>().await;
-        node.state::<Users<Mail, Mail>>(&shard()).propose(Mail { mail }).await.unwrap();
-        node.backend().close().await.unwrap();
-        assert_eq!(drops_fields(&data.open::<Users<Mail, Renamed, 2>>().await), has_content);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn renamed_field_of_a_command_is_refused_only_if_an_old_command_is_replayed() {
+async fn new_version_drops_a_field_of_a_command_only_if_it_declares_that() {
     for (closes, has_checkpoint) in [(true, true), (false, true), (false, false)] {
         let data = Data::empty("local");
         let node = data.open::<Users<Mail, Mail>>().await;
@@ -432,15 +366,14 @@ async fn renamed_field_of_a_command_is_refused_only_if_an_old_command_is_replaye
         }
         node.state::<Users<Mail, Mail>>(&shard()).propose(Mail::default()).await.unwrap();
         if closes { node.close().await } else { node.backend().close().await }.unwrap();
-        data.rebuild();
-        let refusal = data.builder::<Users<Mail, Renamed, 2>>().open().await.err();
-        let refusal = refusal.map(|it| it.to_string()).filter(|it| it.contains("ignore `mail`"));
-        assert_eq!(refusal.is_none(), closes);
+        let refusal = data.refusal::<Users<Mail, Renamed, 2>>().await;
+        assert!(refusal.contains(r#"&[(2, "mail")]"#), "{refusal}");
+        data.open::<Users<Mail, Renamed, 3>>().await.close().await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_without_a_consent_refuses_other_outcomes() {
+async fn recovery_without_an_override_refuses_other_outcomes() {
     let (data, mut options) = (Data::new("raft", false).await, SwitchOptions::default());
     (options.from_this_replica, options.allow_same_driver) = (true, true);
     let refusal = builtin::drivers()

@@ -1,4 +1,4 @@
-//! The programs of eleven fragments of a type, in four places, with two versions.
+//! The programs of some fragments of a type, in four places, with two versions.
 
 use std::collections::BTreeMap;
 
@@ -25,18 +25,22 @@ pub(super) trait Fragment: Part {
     const STORES: &[(Field, &str)];
     /// A further name that it reads.
     const ALIAS: Option<&str> = None;
+    /// What its rule adds to each number.
+    const FEE: u64 = 0;
+    /// Whether its version 2 declares that it has removed the field `x`.
+    const DECLARES: bool = false;
 
     fn field(&mut self, field: Field) -> Option<&mut u64>;
 }
 
 macro_rules! fragment {
-    ($name:ident { $($body:tt)* } $($field:ident: $stored:literal = $($path:ident).+),* $(; $alias:literal)?) => {
+    ($name:ident { $($body:tt)* } $($field:ident: $stored:literal = $($path:ident).+),* $(; $($constant:item)+)?) => {
         #[derive(Clone, Default, Serialize, Deserialize)]
         pub(super) struct $name { common: u64, $($body)* }
 
         impl Fragment for $name {
             const STORES: &[(Field, &str)] = &[(Field::Common, "common") $(, (Field::$field, $stored))*];
-            $(const ALIAS: Option<&str> = Some($alias);)?
+            $($($constant)+)?
 
             fn field(&mut self, field: Field) -> Option<&mut u64> {
                 match field {
@@ -72,8 +76,10 @@ fn is_zero(number: &u64) -> bool {
 fragment!(Base { #[serde(default)] x: u64 } Edited: "x" = x);
 fragment!(Added { #[serde(default)] x: u64, #[serde(default)] y: u64 } Edited: "x" = x, Added: "y" = y);
 fragment!(Removed {});
+fragment!(Declared {}; const DECLARES: bool = true;);
+fragment!(OtherRule { #[serde(default)] x: u64 } Edited: "x" = x; const FEE: u64 = 1000;);
 fragment!(Renamed { #[serde(default)] z: u64 } Edited: "z" = z);
-fragment!(Aliased { #[serde(default, alias = "x")] z: u64 } Edited: "z" = z; "x");
+fragment!(Aliased { #[serde(default, alias = "x")] z: u64 } Edited: "z" = z; const ALIAS: Option<&str> = Some("x"););
 fragment!(Moved { #[serde(default)] inner: Inner } Edited: "inner.x" = inner.x);
 fragment!(Skipping { #[serde(default, skip_serializing_if = "is_zero")] x: u64 } Edited: "x" = x);
 fragment!(Derived { #[serde(default)] x: u64, #[serde(skip_deserializing)] c: Constant } Edited: "x" = x);
@@ -84,24 +90,35 @@ fragment!(Unwritten {
 });
 fragment!(Flattened { #[serde(flatten)] inner: Inner } Edited: "x" = inner.x);
 
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(untagged)]
-enum Untagged {
-    Only(Base),
+fragment!(FlatRenamed { #[serde(flatten)] inner: RenamedInner } Edited: "z" = inner.z);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct RenamedInner {
+    #[serde(default)]
+    z: u64,
 }
 
-impl Default for Untagged {
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Hidden<F> {
+    Only(F),
+}
+
+type Untagged = Hidden<Base>;
+type UntaggedRenamed = Hidden<Renamed>;
+
+impl<F: Default> Default for Hidden<F> {
     fn default() -> Self {
-        Self::Only(Base::default())
+        Self::Only(F::default())
     }
 }
 
-impl Fragment for Untagged {
-    const STORES: &[(Field, &str)] = Base::STORES;
+impl<F: Fragment> Fragment for Hidden<F> {
+    const STORES: &[(Field, &str)] = F::STORES;
 
     fn field(&mut self, field: Field) -> Option<&mut u64> {
-        let Self::Only(base) = self;
-        base.field(field)
+        let Self::Only(inner) = self;
+        inner.field(field)
     }
 }
 
@@ -163,6 +180,27 @@ impl<F: Fragment> Place for Variant<F> {
     }
 }
 
+impl<F: Fragment> Place for Vec<Tagged<F>> {
+    type Fragment = F;
+
+    fn fragment(&mut self) -> &mut F {
+        self.resize_with(2, || Tagged::Other { x: 7 });
+        if let Tagged::Other { .. } = self[1] {
+            self[1] = Tagged::Full(F::default());
+        }
+        let Tagged::Full(content) = &mut self[1] else { unreachable!() };
+        content
+    }
+}
+
+/// Its variants share the name of a field.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum Tagged<F> {
+    Other { x: u64 },
+    Full(F),
+}
+
 #[derive(Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Value<P, const VERSION: u32>(P);
@@ -173,11 +211,15 @@ pub(super) type AnyValue = Value<Root<Base>, 1>;
 impl<P: Place, const VERSION: u32> Replicated for Value<P, VERSION> {
     const NAME: &str = "value";
     const VERSION: u32 = VERSION;
+    const REMOVED: &[(u32, &str)] = match VERSION == 2 && P::Fragment::DECLARES {
+        true => &[(2, "x"), (2, "*.x"), (2, "Full.content.x"), (2, "*.Full.x")],
+        false => &[],
+    };
     type Command = (Field, u64);
     type Reply = ();
 
     fn apply(&mut self, (field, number): (Field, u64), _: &Context) {
-        self.0.fragment().field(field).into_iter().for_each(|it| *it = number);
+        self.0.fragment().field(field).into_iter().for_each(|it| *it = number + P::Fragment::FEE);
     }
 
     fn queries(queries: &mut Queries<Self>) {
@@ -207,6 +249,7 @@ pub(super) struct Program {
     pub(super) register: fn(ShardsBuilder) -> ShardsBuilder,
     stores: &'static [(Field, &'static str)],
     alias: Option<&'static str>,
+    pub(super) fee: u64,
 }
 
 impl Program {
@@ -222,12 +265,19 @@ impl Program {
 
     /// Returns whether the schema of this program is that of the fragment `Base`.
     pub(super) fn has_base_schema(&self) -> bool {
-        ["Base", "Derived", "Skipping", "Unwritten"].contains(&self.fragment)
+        ["Base", "Derived", "OtherRule", "Skipping", "Unwritten"].contains(&self.fragment)
     }
 
-    /// Returns whether serde hides from the node what this program ignores.
-    pub(super) fn hides_losses(&self) -> bool {
-        ["Flattened", "Untagged"].contains(&self.fragment)
+    /// Returns whether serde hides the fields of this program from the schema.
+    pub(super) fn hides_fields(&self) -> bool {
+        self.fragment.starts_with(['F', 'U']) && self.fragment != "Unwritten"
+            || self.place == "a tagged enum"
+    }
+
+    /// Returns whether this program declares that it drops a field of `writer`.
+    pub(super) fn declares(&self, writer: &Self, field: Field) -> bool {
+        (self.fragment, self.version, writer.version) == ("Declared", 2, 1)
+            && writer.stores.contains(&(field, "x"))
     }
 }
 
@@ -238,8 +288,9 @@ impl std::fmt::Display for Program {
 }
 
 fn versions<P: Place>(fragment: &'static str, place: &'static str) -> [Program; 2] {
-    let (stores, alias) = (P::Fragment::STORES, P::Fragment::ALIAS);
-    let program = |version, register| Program { fragment, place, version, register, stores, alias };
+    let (stores, alias, fee) = (P::Fragment::STORES, P::Fragment::ALIAS, P::Fragment::FEE);
+    let program =
+        |version, register| Program { fragment, place, version, register, stores, alias, fee };
     [
         program(1, ShardsBuilder::register::<Value<P, 1>>),
         program(2, ShardsBuilder::register::<Value<P, 2>>),
@@ -256,7 +307,16 @@ pub(super) fn edits() -> Vec<[Program; 2]> {
             versions::<Variant<$fragment>>(stringify!($fragment), "a variant"),
         )*]};
     }
-    let all = programs!(Base Added Removed Renamed Aliased Moved Skipping Derived Unwritten Flattened Untagged);
+    macro_rules! tagged {
+        ($($fragment:ident)*) => {[$(
+            versions::<Vec<Tagged<$fragment>>>(stringify!($fragment), "a tagged enum"),
+        )*]};
+    }
+    let all = programs!(
+        Base Added Removed Declared Renamed Aliased Moved Skipping Derived Unwritten OtherRule
+        Flattened FlatRenamed Untagged UntaggedRenamed
+    );
+    let all = [&all[..], &tagged!(Base Declared Renamed Aliased Skipping)].concat();
     let all = all.as_flattened();
     let pairs = all.iter().flat_map(|old| all.iter().map(|new| [*old, *new]));
     pairs.filter(|[old, new]| old.place == new.place).collect()

@@ -1,4 +1,4 @@
-//! Runs programs on the nodes of a cluster, or on one node with a real directory.
+//! Runs programs on the nodes of a cluster, or on one node with a real or a simulated disk.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use quorate::testing::{Cluster, TokioClock};
 use quorate::{Config, Health, MemberChange, MemberRole, Node, NodeBuilder, NodeId, builtin};
 
+use super::super::results::Machine;
 use super::programs::Program;
 use crate::cluster::{MINUTE, start};
 
@@ -19,6 +20,7 @@ pub(super) struct Site {
 
 enum Nodes {
     Simulated(Box<Cluster>),
+    Single(Box<Machine>, Option<Arc<Node>>),
     Real(Box<Config>, Option<Arc<Node>>, #[allow(dead_code, reason = "a guard")] tempfile::TempDir),
 }
 
@@ -34,6 +36,14 @@ impl Site {
                 config.node.consent.clone_from(&consents.lock().unwrap()[&id].1);
             });
         Self { plans, nodes: Nodes::Simulated(Box::new(start(builder).await)) }
+    }
+
+    /// Returns a single node whose stops lose nothing that it has written, like kills.
+    pub(super) async fn on_simulated_disk(program: Program) -> Self {
+        let nodes = Nodes::Single(Box::new(Machine::new("local")), None);
+        let mut site = Self { plans: Plans::default(), nodes };
+        site.start(NodeId::new(1), program, "").await.unwrap();
+        site
     }
 
     pub(super) async fn real(driver: &str, program: Program) -> Self {
@@ -59,7 +69,7 @@ impl Site {
     pub(super) fn node(&self, id: NodeId) -> Arc<Node> {
         match &self.nodes {
             Nodes::Simulated(cluster) => cluster.shared_node(id),
-            Nodes::Real(_, node, _) => node.clone().expect("it runs"),
+            Nodes::Single(_, node) | Nodes::Real(_, node, _) => node.clone().expect("it runs"),
         }
     }
 
@@ -70,18 +80,19 @@ impl Site {
         program: Program,
         consent: &str,
     ) -> Result<(), String> {
-        let before = self.plans.lock().unwrap().insert(id, (program, consent.into()));
+        self.plans.lock().unwrap().insert(id, (program, consent.into()));
         match &mut self.nodes {
             Nodes::Simulated(cluster) => cluster.restart(id).await.map_err(|it| it.to_string())?,
+            Nodes::Single(machine, node) => {
+                machine.kill();
+                machine.consent = consent.into();
+                *node = Some(Arc::new(machine.open(program.register).await?));
+            }
             Nodes::Real(config, node, _) => {
                 if let Some(node) = node.take() {
                     node.backend().close().await.unwrap();
                 }
                 let data = &config.node.data_dir;
-                if before.is_some_and(|(before, _)| before.to_string() != program.to_string()) {
-                    // The executable stays, so the record must name another one.
-                    std::fs::write(data.join("BUILD"), "1 0").unwrap();
-                }
                 if !consent.is_empty() {
                     std::fs::write(data.join("CONSENT"), format!("{consent}\n")).unwrap();
                 }
@@ -92,6 +103,15 @@ impl Site {
             }
         }
         self.until_ready(id).await
+    }
+
+    /// Stops a node with a real directory, and returns whether a rehearsal of `program` passes.
+    pub(super) async fn rehearse(&mut self, program: Program) -> Option<bool> {
+        let Nodes::Real(config, node, _) = &mut self.nodes else { return None };
+        node.take()?.backend().close().await.unwrap();
+        let machine = |_| (program.register)(builtin::shards()).build().0.into();
+        let reports = quorate_host::Rehearsal::new(&config.node.data_dir, &machine).run();
+        Some(reports.is_ok_and(|reports| reports[0].difference.is_none()))
     }
 
     /// Adds a learner. Returns its id, and its refusal.

@@ -1,0 +1,136 @@
+//! The file `RESULTS`, in which a single node keeps the newest [`Results`] of a group.
+//!
+//! ```text
+//!   | owner | slot | slot |    each part: CRC-32, length as u32 LE, MessagePack; at fixed offsets
+//! ```
+//!
+//! Each run replaces the file once, durably. It then overwrites the slots in turn without a flush,
+//! so they survive the end of the process, but not that of the operating system.
+
+use std::io::{self, ErrorKind::NotFound};
+use std::sync::Arc;
+
+use quorate_engine::{Past, Results};
+use quorate_replicator::GroupId;
+use quorate_replicator::application::RESULTS_BYTES_MAX;
+use quorate_storage::{Disk, DiskFile, Index, OpenMode, replace_file};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::files::{remove, results_file};
+
+const PART_BYTES: usize = RESULTS_BYTES_MAX + 4096;
+
+/// The run that writes the slots. This is stored, so it must not change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Owner {
+    /// The id of the data directory. A recovery changes it, which invalidates the file.
+    pub(super) store: [u8; 16],
+    pub(super) build: u64,
+    pub(super) boot: String,
+    /// The checkpoint on which this build first started.
+    pub(super) since: Index,
+    /// What it has taken from the build before, until a checkpoint covers that.
+    pub(super) inherited: Option<Results>,
+}
+
+/// Decides how the run `own`, which starts on the checkpoint `own.since`, may replay a log with
+/// this `end`. Also returns what it records as the owner.
+pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Owner) {
+    let checkpoint = own.since;
+    let mut parts = file.unwrap_or_default().chunks(PART_BYTES);
+    let owner = parts.next().and_then(decode::<Owner>);
+    let (taken, replayable) =
+        match (owner, parts.filter_map(decode::<Results>).max_by_key(|it| it.index)) {
+            // An older release, a member of a cluster or a recovery has written the log.
+            (owner, _)
+                if file.is_none() || owner.as_ref().is_some_and(|it| it.store != own.store) =>
+            {
+                (None, 0..Index::MAX)
+            }
+            (Some(owner), _) if owner.build == own.build => {
+                own.since = own.since.min(owner.since);
+                (owner.inherited, owner.since + 1..Index::MAX)
+            }
+            // The batches after the slot were never answered, unless a reboot has lost a newer slot.
+            (Some(owner), Some(slot)) if slot.index <= end => {
+                let replayable =
+                    slot.base + 1..if owner.boot == own.boot { Index::MAX } else { slot.index + 1 };
+                (Some(slot), replayable)
+            }
+            _ => (None, 0..0),
+        };
+    own.inherited = taken.filter(|taken| checkpoint < taken.index && taken.index <= end);
+    (Past { taken: own.inherited.clone(), replayable, end }, own)
+}
+
+/// Writes the file of one group.
+#[derive(Debug)]
+pub(crate) struct ResultsFile {
+    root: Arc<dyn Disk>,
+    name: String,
+    owner: Owner,
+    /// The file, once this run has replaced it, and the slot that it has last written.
+    open: Option<(Box<dyn DiskFile>, u64)>,
+}
+
+impl ResultsFile {
+    pub(super) fn new(root: Arc<dyn Disk>, group: GroupId, owner: Owner) -> Self {
+        Self { root, name: results_file(group), owner, open: None }
+    }
+
+    /// Stores `results`. With `None`, it removes the file, because the node is no longer alone.
+    /// After an error, the file may be stale.
+    pub(crate) fn keep(&mut self, results: Option<&Results>) -> io::Result<()> {
+        let open = self.open.take();
+        let Some(results) = results else { return remove(&*self.root, &self.name) };
+        self.write(results, open).or_else(|error| {
+            tracing::warn!(
+                "cannot write {}, so close the node before you change its program: {error}",
+                self.name
+            );
+            // Without slots, another build takes no stale one for the newest. This needs no space.
+            let file = self.root.open(&self.name, OpenMode::Create)?;
+            file.set_len(file.len()?.min(PART_BYTES as u64))
+        })
+    }
+
+    fn write(
+        &mut self,
+        results: &Results,
+        open: Option<(Box<dyn DiskFile>, u64)>,
+    ) -> io::Result<()> {
+        let is_unused = results.values.is_empty() && results.base <= self.owner.since;
+        let is_missing =
+            || self.root.open(&self.name, OpenMode::Read).is_err_and(|it| it.kind() == NotFound);
+        self.open = match open {
+            Some((file, last)) => {
+                let slot = 3 - last;
+                file.write_at(slot * PART_BYTES as u64, &encode(results))?;
+                Some((file, slot))
+            }
+            // A node may have thousands of groups without commands.
+            None if is_unused && is_missing() => None,
+            None => {
+                let mut bytes = encode(&self.owner);
+                bytes.resize(PART_BYTES, 0);
+                replace_file(&*self.root, &self.name, &[bytes, encode(results)].concat())?;
+                Some((self.root.open(&self.name, OpenMode::Write)?, 1))
+            }
+        };
+        Ok(())
+    }
+}
+
+fn encode(part: &impl Serialize) -> Vec<u8> {
+    let body = rmp_serde::to_vec(part).expect("a part has only plain data");
+    let head = [crc32fast::hash(&body), body.len() as u32].map(u32::to_le_bytes);
+    [head.as_flattened(), &body].concat()
+}
+
+fn decode<T: DeserializeOwned>(part: &[u8]) -> Option<T> {
+    let (crc, rest) = part.split_first_chunk()?;
+    let (length, rest) = rest.split_first_chunk()?;
+    let body = rest.get(..u32::from_le_bytes(*length) as usize)?;
+    rmp_serde::from_slice(body).ok().filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)
+}

@@ -1,0 +1,273 @@
+//! Finds the stored fields that this program loses.
+//!
+//! It walks through a stored value beside what this program writes for it. A stored entry that has
+//! no match there is a *suspect*. Trials then change the entry: if the program decodes the same
+//! value regardless, the entry is lost. The schema only names the paths, so the search also sees
+//! through `flatten` and all enums.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_replicator::msgpack::Head;
+
+use super::encoding::draft::Draft;
+use super::panics::catching;
+use super::registry::Type;
+use super::schema::node::{Id, Node};
+use super::stored_map::{Pairs, values_of};
+use super::value::Value;
+
+/// A trial decodes the whole value. A type with more suspects than this loses the others.
+const SUSPECTS_MAX: usize = 1024;
+
+/// How the stored values of one type differ from what this program writes, by
+/// [path](quorate_replicator::application::Edit).
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    pub(super) lost: BTreeMap<String, Loss>,
+    /// How much more often the program writes a field of a struct than the values have it.
+    pub(super) surplus: BTreeMap<String, isize>,
+    /// Whether it writes any entry that the values lack.
+    pub(super) adds: bool,
+    /// The suspects that the program reads. With content, that is known only for this content.
+    kept: BTreeMap<String, Option<Vec<u8>>>,
+    suspects: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Loss {
+    pub(super) content: Content,
+    /// Whether the struct of this program has the field, unless serde hides that.
+    pub(super) is_declared: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Content {
+    /// `None`, or an empty text, list or map.
+    Empty,
+    /// Zero or `false`.
+    Zero,
+    Other,
+}
+
+impl Losses {
+    /// Adds the losses of a `value` that was decoded from the bytes `stored`, and from the `pairs`
+    /// of its maps if it has the plain encoding.
+    pub(super) fn add(&mut self, own: &Type, stored: (&[u8], &Arc<Pairs>), value: &dyn Value) {
+        // A value that cannot be encoded never gets into a checkpoint, and so loses nothing.
+        let Some(written) = draft(value) else { return };
+        let mut walk = Walk { losses: self, own, stored, written: &written, open: Vec::new() };
+        walk.value(stored.0, Some(&written.bytes), 0, "");
+    }
+}
+
+struct Walk<'a> {
+    losses: &'a mut Losses,
+    own: &'a Type,
+    stored: (&'a [u8], &'a Arc<Pairs>),
+    written: &'a Draft,
+    /// The types around the current value, with their paths.
+    open: Vec<(Id, String)>,
+}
+
+impl<'a> Walk<'a> {
+    fn value(&mut self, stored: &'a [u8], written: Option<&'a [u8]>, id: Id, path: &str) {
+        if Some(stored) == written {
+            return;
+        }
+        let node = self.own.schema.unwrapped(id);
+        // All levels of a recursive type have the path of the first.
+        let is_named = matches!(node, Node::Struct(_) | Node::Enum(_));
+        let outer = self.open.iter().find(|(it, _)| is_named && self.is_node(*it, node));
+        let path = outer.map_or(path, |(_, path)| path).to_owned();
+        self.open.push((id, path.clone()));
+        let of_kind = |is_kind: fn(Head<'_>) -> bool| {
+            written.filter(|it| is_kind(head(it))).map(items).unwrap_or_default()
+        };
+        match (head(stored), node) {
+            (Head::List(_), _) => {
+                let others = of_kind(|it| matches!(it, Head::List(_)));
+                let is_shown = matches!(node, Node::List(_) | Node::Tuple(_));
+                let path = if is_shown { join(&path, "*") } else { path };
+                for (number, item) in items(stored).into_iter().enumerate() {
+                    let id = match node {
+                        Node::List(id) => Some(id),
+                        Node::Tuple(ids) => ids.get(number),
+                        _ => None,
+                    };
+                    self.value(item, others.get(number).copied(), *id.unwrap_or(&Id::MAX), &path);
+                }
+            }
+            (Head::Map(_), _) | (Head::Integer(_), Node::Map(_)) => {
+                let stored = match head(stored) {
+                    Head::Integer(map) => {
+                        values_of(self.stored.1, map as u32).flat_map(items).collect()
+                    }
+                    _ => items(stored),
+                };
+                self.entries(&stored, &of_kind(|it| matches!(it, Head::Map(_))), node, path);
+            }
+            _ => {}
+        }
+        self.open.pop();
+    }
+
+    fn is_node(&self, id: Id, node: &Node) -> bool {
+        std::ptr::eq(self.own.schema.unwrapped(id), node)
+    }
+
+    /// Both sides have keys and values in turn.
+    fn entries(&mut self, stored: &[&'a [u8]], written: &[&'a [u8]], node: &Node, path: String) {
+        let (stored, is_struct) = (stored.as_chunks().0, matches!(node, Node::Struct(_)));
+        let mut written = BTreeMap::from_iter(written.as_chunks().0.iter().map(|[k, v]| (*k, *v)));
+        let variant = match node {
+            Node::Tagged(tag, _) => stored.iter().find(|[key, _]| name(key) == tag),
+            _ => None,
+        };
+        let path = variant.map_or(path.clone(), |[_, variant]| join(&path, name(variant)));
+        for &[key, value] in stored {
+            let other = written.remove(key);
+            if other == Some(value) {
+                continue;
+            }
+            let (id, own_path) = match node {
+                Node::Map([_, id]) => (Some(id), join(&path, "*")),
+                Node::Struct(ids) | Node::Enum(ids) => (ids.get(name(key)), join(&path, name(key))),
+                _ => (None, join(&path, name(key))),
+            };
+            if is_struct && other.is_none() {
+                *self.losses.surplus.entry(own_path.clone()).or_default() -= 1;
+            }
+            let is_matched = match (head(value), other.map(head)) {
+                (Head::Map(_), Some(Head::Map(_))) => true,
+                (Head::List(count), Some(Head::List(kept))) => count <= kept,
+                (own, other) => own != Head::Other && Some(own) == other,
+            };
+            let loss =
+                Loss { content: content(value), is_declared: is_struct.then_some(id.is_some()) };
+            if is_matched || self.is_kept([key, value], &own_path, loss) {
+                if let (Node::Map([id, _]), None) = (node, other) {
+                    self.value(key, None, *id, &own_path);
+                }
+                // A hidden key may be data, so only the last one is part of a path.
+                let path = if id.is_some() { &own_path } else { &path };
+                self.value(value, other, *id.unwrap_or(&Id::MAX), path);
+            }
+        }
+        self.losses.adds |= !written.is_empty();
+        for key in written.keys().filter(|_| is_struct) {
+            *self.losses.surplus.entry(join(&path, name(key))).or_default() += 1;
+        }
+    }
+
+    /// Judges a suspect, and records its `loss` unless the program keeps it.
+    fn is_kept(&mut self, [key, value]: [&[u8]; 2], path: &str, loss: Loss) -> bool {
+        let Losses { lost, kept, suspects, .. } = &*self.losses;
+        if kept.get(path).is_some_and(|known| known.as_ref().is_none_or(|it| it == value)) {
+            return true;
+        }
+        if lost.get(path).is_some_and(|known| known.content >= loss.content) {
+            return false;
+        }
+        let verdict = match loss.content == Content::Empty || *suspects >= SUSPECTS_MAX {
+            true => None,
+            false => self.try_out([key, value], loss),
+        };
+        self.losses.suspects += usize::from(loss.content != Content::Empty);
+        let Some(content) = verdict else {
+            self.losses.lost.insert(path.into(), loss);
+            return false;
+        };
+        self.losses.kept.insert(path.into(), content);
+        true
+    }
+
+    /// Returns `None` if the entry is lost, and otherwise its record in [`Losses::kept`].
+    fn try_out(&self, [key, value]: [&[u8]; 2], loss: Loss) -> Option<Option<Vec<u8>>> {
+        let usual = self.written.local_hash().ok();
+        if self.decode_with(None) != usual {
+            // No trial can tell, because each decoding differs, as with a random default.
+            return (loss.is_declared == Some(true)).then_some(None);
+        }
+        let matters = |part| Some(self.decode_with(Some(changeable_byte(part)?)) != usual);
+        match matters(key) {
+            // The program reads the entry under an alias, or converts it.
+            Some(true) => Some(None),
+            // It may omit the entry because that has the default.
+            _ => matters(value).or(loss.is_declared)?.then(|| Some(value.into())),
+        }
+    }
+
+    /// Returns a hash of the value that the stored bytes give if one of them is flipped.
+    fn decode_with(&self, flipped: Option<(&u8, u8)>) -> Option<u64> {
+        let copy = |bytes: &[u8]| {
+            let mut copy = bytes.to_vec();
+            let place = flipped.and_then(|(byte, bits)| Some((bytes.element_offset(byte)?, bits)));
+            place.into_iter().for_each(|(at, bits)| copy[at] ^= bits);
+            copy
+        };
+        let pairs = self.stored.1.iter().map(|(key, entry)| (key.clone(), copy(entry))).collect();
+        let decode = || (self.own.decode)(&copy(self.stored.0), &Arc::new(pairs));
+        draft(&*catching(decode).flatten().ok()?)?.local_hash().ok()
+    }
+}
+
+fn draft(value: &dyn Value) -> Option<Draft> {
+    catching(|| Draft::write(usize::MAX, |writer| value.write(writer))).ok()?.ok()
+}
+
+/// Returns a byte of the first scalar that is not empty, and the bits that make it another
+/// scalar of its kind. A name then ends with a control character, so that no field has it.
+fn changeable_byte(value: &[u8]) -> Option<(&u8, u8)> {
+    let last = value.last().filter(|_| content(value) != Content::Empty)?;
+    match head(value) {
+        Head::List(_) => items(value).into_iter().find_map(changeable_byte),
+        Head::Map(_) => items(value).into_iter().skip(1).step_by(2).find_map(changeable_byte),
+        Head::Text(_) if last.is_ascii() => Some((last, if *last == 1 { 3 } else { last ^ 1 })),
+        Head::Float(_) => Some((&value[1], 0x40)),
+        _ => (value != [0xc1, 0xc0]).then_some((last, 1)),
+    }
+}
+
+fn content(value: &[u8]) -> Content {
+    match (value, head(value)) {
+        ([0xc0] | [0xc4, 0], _) | (_, Head::Text("") | Head::List(0) | Head::Map(0)) => {
+            Content::Empty
+        }
+        ([0xc2], _) | (_, Head::Integer(0) | Head::Float(0.0)) => Content::Zero,
+        _ => Content::Other,
+    }
+}
+
+fn head(value: &[u8]) -> Head<'_> {
+    Head::of(value).map_or(Head::Other, |(head, _)| head)
+}
+
+fn name(key: &[u8]) -> &str {
+    if let Head::Text(name) = head(key) { name } else { "*" }
+}
+
+pub(super) fn join(path: &str, name: &str) -> String {
+    let name = format!("{name:.64}");
+    format!("{path}{}{}", if path.is_empty() { "" } else { "." }, name.escape_debug())
+}
+
+/// Returns the items of a list, or the keys and values of a map. Serde has read or written them, so
+/// they are well formed.
+fn items(collection: &[u8]) -> Vec<&[u8]> {
+    let mut rest = &collection[Head::of(collection).map_or(collection.len(), |(_, it)| it)..];
+    let next = || {
+        let (start, mut lacking) = (rest, 1);
+        while lacking > 0 {
+            let (head, length) = Head::of(rest).ok()?;
+            lacking += match head {
+                Head::List(count) => count,
+                Head::Map(count) => 2 * count,
+                _ => 0,
+            };
+            (rest, lacking) = (&rest[length..], lacking - 1);
+        }
+        Some(&start[..start.len() - rest.len()])
+    };
+    std::iter::from_fn(next).collect()
+}

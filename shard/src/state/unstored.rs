@@ -1,0 +1,126 @@
+//! The values that have changed since the stored checkpoint, which a single node keeps for the next
+//! build of its program.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError};
+
+use quorate_replicator::ShardKey;
+use quorate_replicator::application::{Edit, RESULTS_BYTES_MAX};
+use serde_bytes::Bytes as ByteString;
+
+use super::catalog::{ValueId, describe};
+use super::edits;
+use super::encoding::writer::Writer;
+use super::losses::Losses;
+use super::panics::catching;
+use super::registry::{ADD_DEFAULTS, Registry, Type};
+use super::value::Value;
+use crate::envelope::{decode_body, write_body};
+use crate::group::world::World;
+
+/// More values than this would not fit, however small they are.
+const VALUES_MAX: usize = 4096;
+
+/// The active version and default of each type, and the namespace, type and content of each value.
+/// This is stored, so it must not change.
+type Encoded<'a> =
+    (BTreeMap<&'a str, (u32, Option<&'a ByteString>)>, Vec<(ShardKey, &'a str, &'a ByteString)>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Unstored {
+    /// The values that have changed after this index.
+    base: u64,
+    /// The index of each one's last change, and its content unless that has yet to be encoded.
+    values: BTreeMap<ValueId, (u64, Option<Vec<u8>>)>,
+    pub(crate) last_change: u64,
+    /// Whether the values have outgrown the limit since the last checkpoint began.
+    pub(super) has_overflowed: bool,
+}
+
+impl Unstored {
+    pub(super) fn changed(&mut self, id: ValueId, index: u64) {
+        self.last_change = index;
+        match self.has_overflowed || self.values.len() == VALUES_MAX {
+            true => self.overflow(),
+            false => drop(self.values.insert(id, (index, None))),
+        }
+    }
+
+    fn overflow(&mut self) {
+        (self.base, self.values, self.has_overflowed) = (self.last_change, BTreeMap::new(), true);
+    }
+
+    /// See [`Application::results`](quorate_replicator::application::Application::results).
+    pub(crate) fn results(&mut self, world: &World, checkpoint: u64) -> (u64, Vec<u8>) {
+        self.base = self.base.max(checkpoint);
+        self.values.retain(|_, (index, _)| *index > checkpoint);
+        let encoded = self.encode(world).unwrap_or_else(|| {
+            self.overflow();
+            Vec::new()
+        });
+        (self.base, encoded)
+    }
+
+    fn encode(&mut self, world: &World) -> Option<Vec<u8>> {
+        world.types().unstorable().is_empty().then_some(())?;
+        let (mut room, mut values) = (RESULTS_BYTES_MAX, Vec::with_capacity(self.values.len()));
+        for ((namespace, name), (_, content)) in &mut self.values {
+            if content.is_none() {
+                let Some(shard) = world.shard(namespace) else { continue };
+                let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
+                let Some(value) = state.values.get(name) else { continue };
+                let mut writer = Writer::shallow(room);
+                catching(|| value.write(&mut writer)).ok()?.ok()?;
+                *content = Some(writer.bytes);
+            }
+            let content = ByteString::new(content.as_ref()?);
+            room = room.checked_sub(content.len())?;
+            values.push((&*namespace, *name, content));
+        }
+        let (catalog, mut encoded) = (world.types().catalog(), Vec::new());
+        let mut types = BTreeMap::new();
+        for (_, name, _) in &values {
+            let default = || catalog.shape(name).and_then(|it| it.default.as_ref());
+            types.entry(*name).or_insert_with(|| (catalog.version(name), default()));
+        }
+        if !values.is_empty() {
+            write_body(&mut encoded, &(types, values));
+        }
+        (encoded.len() <= RESULTS_BYTES_MAX).then_some(encoded)
+    }
+}
+
+/// Returns what this program would lose of the values that [`Unstored::results`] has encoded.
+pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, String> {
+    let (types, values): Encoded<'_> = decode_body(encoded).map_err(|it| it.to_string())?;
+    // The replay refuses a program that lacks a type or a version.
+    let known = registry.iter().filter_map(|own| Some((own, *types.get(own.name)?)));
+    let judge = |(own, (version, default)): (&Type, (u32, Option<&ByteString>))| {
+        let mut losses = Losses::default();
+        for (namespace, _, content) in values.iter().filter(|it| it.1 == own.name) {
+            losses.add(own, (content, &Arc::default()), &*decode(own, namespace, content)?);
+        }
+        Ok(edits::judge(own, (version, default.map(|it| &**it)), false, losses))
+    };
+    known.filter(|(own, (version, _))| own.version() >= *version).map(judge).collect()
+}
+
+/// Replaces the values of a group with the encoded ones.
+pub(crate) fn take(registry: &Registry, world: &World, encoded: &[u8]) -> Result<(), String> {
+    let (_, values): Encoded<'_> = decode_body(encoded).map_err(|it| it.to_string())?;
+    for (namespace, name, content) in values {
+        let value = decode(registry.get(name)?, &namespace, content)?;
+        let Some(shard) = world.shard(&namespace) else { continue };
+        if let Some(held) = world.write(&shard).values.get_mut(name.as_bytes()) {
+            held.value = value;
+        }
+    }
+    Ok(())
+}
+
+fn decode(own: &Type, namespace: &ShardKey, content: &[u8]) -> Result<Box<dyn Value>, String> {
+    catching(|| (own.decode)(content, &Arc::default())).flatten().map_err(|problem| {
+        let value = describe(&(namespace.clone(), own.name));
+        format!("this program cannot decode {value}: {problem}; {ADD_DEFAULTS}")
+    })
+}
