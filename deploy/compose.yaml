@@ -11,6 +11,8 @@ x-node: &node
     QUORATE_CLUSTER_REPLACE_SILENT: "true"
     QUORATE_NODE_REJOIN_IF_DAMAGED: "true"
   restart: unless-stopped
+  # A node with replicated types waits up to a minute for its closing checkpoint.
+  stop_grace_period: 90s
 
 services:
   one:

@@ -275,6 +275,8 @@ mod manual {
     mod access {}
     #[doc = include_str!("../docs/cluster.md")]
     mod cluster {}
+    #[doc = include_str!("../docs/changes.md")]
+    mod changes {}
     #[doc = include_str!("../docs/database.md")]
     mod database {}
     #[doc = include_str!("../docs/embedding.md")]

@@ -86,6 +86,8 @@ spec:
                 labelSelector:
                   matchLabels:
                     app.kubernetes.io/name: quorate
+      # A node with replicated types waits up to a minute for its closing checkpoint.
+      terminationGracePeriodSeconds: 90
       containers:
         - name: quorate
           image: quorate:local
