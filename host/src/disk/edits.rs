@@ -28,6 +28,7 @@ pub(crate) use self::results::ResultsFile;
 use crate::HostConfig;
 use crate::disk::build_id::BUILD;
 use crate::disk::databases::MakeMachine;
+use crate::offline::unreplayable;
 
 /// The override that lets another build apply acknowledged commands again.
 const REPLAY: &str = "replay";
@@ -114,8 +115,9 @@ impl Edits {
         application: &dyn Application,
         is_alone: bool,
     ) -> Result<(Found, Past, Owner), OpenError> {
-        let (name, checkpoint, end) = (results_file(group), log.start() - 1, *log.end());
-        let bytes = self.files.read(&name).map_err(|error| unusable(&name, &error))?;
+        let (checkpoint, end) = (log.start() - 1, *log.end());
+        // An unreadable file counts as one without any intact part.
+        let bytes = self.files.read(&results_file(group)).unwrap_or(Some(Vec::new()));
         let build = self.run.build ^ application.program();
         let own = Owner { build, since: checkpoint, ..self.run.clone() };
         let (mut past, mut own) = results::plan(bytes.as_deref().filter(|_| is_alone), own, end);
@@ -166,11 +168,9 @@ impl Edits {
             replica.set_past(past);
             let mut entries =
                 stored.recovered.entries.iter().filter(|it| is_guarded && log.contains(&it.index));
-            entries
-                .try_for_each(|it| replica.advance(it))
-                .map_err(|problem| OpenError::Replay { problem })?;
+            entries.try_for_each(|it| replica.advance(it)).map_err(unreplayable)?;
         }
-        self.check_offline(&all)
+        self.check_offline(&all).map_err(unreplayable)
     }
 
     /// Judges data that goes on as a single node, and whose caller keeps the original.

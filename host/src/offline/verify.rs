@@ -83,30 +83,30 @@ impl Offline<'_> {
         if let Some(finding) = opening::check(&stores)?.first() {
             return Err(corrupt(format!("{finding}; the next start mends it")));
         }
-        let Stores { directory, log, groups } = stores;
+        let Stores { directory, log, mut groups } = stores;
         Notes::of(&directory).for_start(self.config.all_groups())?;
         let (incarnation, reader) = (directory.store(), log.reader());
         let has_inventory = directory.has_inventory().map_err(opening::open_error)?;
-        Edits::of(&directory, self.config)?.rehearse(&groups, self.machine)?;
-        let reports = (0..).zip(groups).map(|(number, stored)| {
+        let reports = (0..).zip(&mut groups).map(|(number, stored)| {
             self.verify_group(GroupId::new(number), stored, &reader, incarnation, has_inventory)
         });
-        let reports = reports.collect();
-        drop((log, directory));
-        reports
+        let reports = reports.collect::<Result<_, _>>()?;
+        Edits::of(&directory, self.config)?.rehearse(&groups, self.machine)?;
+        drop((groups, log, directory));
+        Ok(reports)
     }
 
     /// Verifies the stored data of one group.
     fn verify_group(
         &self,
         group: GroupId,
-        mut stored: GroupStores,
+        stored: &mut GroupStores,
         reader: &LogReader,
         incarnation: [u8; 16],
         has_inventory: bool,
     ) -> Result<VerifyReport, OpenError> {
         let summary = stored.verify()?;
-        let recovered = std::mem::take(&mut stored.recovered);
+        let recovered = stored.recovered.clone();
         let checkpoint = stored.checkpoints.latest();
         let log_first = recovered.first.max(1);
         let (entries, log_frames) = read_all(reader, Group::new(group.number()), log_first)?;

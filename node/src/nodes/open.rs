@@ -99,6 +99,13 @@ pub(crate) async fn close(node: &AnyNode, result: Result<Exit, Failure>) -> Resu
     Ok(exit)
 }
 
+/// Like [`failure`], for a command whose job is to find that the program does not fit the data.
+pub(crate) fn finding(error: NodeError) -> Failure {
+    let is_finding = matches!(error, NodeError::Open(OpenError::Replay { .. }));
+    let Failure { exit, message } = failure(error);
+    Failure { exit: if is_finding { Exit::Problems } else { exit }, message }
+}
+
 /// Maps a node error to its exit code.
 pub(crate) fn failure(error: NodeError) -> Failure {
     let exit = match &error {

@@ -24,7 +24,7 @@ pub(crate) fn run(
     if let Some(copy) = &arguments.since {
         rehearsal = rehearsal.since(copy);
     }
-    let reports = rehearsal.run().map_err(|error| open::failure(error.into()))?;
+    let reports = rehearsal.run().map_err(|error| open::finding(error.into()))?;
     let is_same = reports.iter().all(|report| report.difference.is_none());
     print_done(
         output,

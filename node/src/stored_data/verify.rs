@@ -23,7 +23,7 @@ pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<
     let config = stored::complete(config)?;
     let reports = plug_ins::drivers()
         .verify(&config, Some(&machine.offline(&config)))
-        .map_err(open::failure)?;
+        .map_err(open::finding)?;
     let has_inventory = reports.iter().all(|it| it.has_inventory);
     print_as(
         output,
