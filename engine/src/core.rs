@@ -37,7 +37,7 @@ use bytes::Bytes;
 use quorate_driver_api::{Admin, BatchDecoder, Deliver, Demand, Input, Now};
 use quorate_replicator::application::Review;
 use quorate_replicator::{CalendarTime, Event as Published, LogTime, Role};
-use quorate_storage::{Entry, Seq};
+use quorate_storage::{Entry, Index, Seq};
 use tracing::trace_span;
 
 use crate::admin::{Administration, Command};
@@ -74,6 +74,9 @@ const APPLY_FRAMES_PER_TURN: usize = 8192;
 /// A batch counts as at least one frame for this many bytes, because a frame can hold many writes.
 const BYTES_PER_FRAME: u64 = 1024;
 
+/// Why a group with [`HostCore::taken_at`] refuses backups and new members.
+const TAKING: &str = "the node is storing the results of the earlier program; try again";
+
 /// The replica of one group on one node.
 #[derive(Debug)]
 pub struct HostCore<C: Responders> {
@@ -103,6 +106,9 @@ pub struct HostCore<C: Responders> {
     is_newly_restored: bool,
     /// See [`take_results`](Self::take_results).
     results: Option<Option<Box<Results>>>,
+    /// The index of another build's results, until a checkpoint has them. A backup or a new member
+    /// would meanwhile apply their steps with the rules of this program.
+    taken_at: Option<Index>,
     /// Whether the state machine has types or a database.
     has_application: bool,
     /// The kind of the fault that the shell reports with [`fail`](Self::fail).

@@ -12,6 +12,7 @@ mod loan;
 pub(crate) mod omissions;
 mod origin;
 pub(crate) mod other_outcomes;
+mod recording;
 pub(crate) mod results;
 pub(crate) mod sessions;
 pub(crate) mod skip;

@@ -3,7 +3,7 @@
 use quorate_driver_api::Now;
 use quorate_replicator::BackupSourceError;
 
-use super::HostCore;
+use super::{HostCore, TAKING};
 use crate::backup::Cut;
 use crate::calls::responders::Responders;
 
@@ -15,6 +15,7 @@ impl<C: Responders> HostCore<C> {
     /// The group has stopped, or its stores do not match its state at the moment.
     pub fn cut(&self, now: Now) -> Result<Cut, BackupSourceError> {
         self.integrity.check_backup(&self.log)?;
+        self.taken_at.map_or(Ok(()), |_| Err(BackupSourceError::new(TAKING)))?;
         Ok(Cut {
             timeline: self.state.timeline(),
             position: self.state.position(),
@@ -26,7 +27,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Returns whether [`cut`](Self::cut) fails for a reason that can pass without an operator.
     pub fn delays_cut(&self) -> bool {
-        self.integrity.backup_delay(&self.log).is_some()
+        self.integrity.backup_delay(&self.log).is_some() || self.taken_at.is_some()
     }
 
     /// Sets whether the log stays when a checkpoint is stored. Low disk space overrides this.

@@ -45,6 +45,8 @@ impl<C: Responders> HostCore<C> {
     pub fn set_past(&mut self, past: Past) {
         // A checkpoint could have results that the replay has yet to replace or to refuse.
         self.checkpoints.held_until = if self.is_alone() { past.end } else { 0 };
+        self.taken_at = past.taken.as_ref().filter(|it| !it.values.is_empty()).map(|it| it.index);
+        self.checkpoints.schedule.request(self.taken_at.unwrap_or(0));
         let checkpoint = self.is_alone().then(|| self.checkpoints.on_disk());
         self.state.recorder = Recorder { past: Some(past), checkpoint, recorded: Some(Index::MAX) };
     }
@@ -80,6 +82,9 @@ impl<C: Responders> HostCore<C> {
         if self.status.has_been_ready() {
             // The end of the log may have been an entry that was never decided.
             (past.end, self.checkpoints.held_until) = (past.end.min(applied), 0);
+        }
+        if self.taken_at.take_if(|index| *index <= self.checkpoints.on_disk()).is_some() {
+            self.engine.set_retained_log(RetainedLog { tag_at: &|_| None, may_be_outdated: true });
         }
         *checkpoint = is_alone.then(|| self.checkpoints.on_disk());
         if !is_alone && recorded.take().is_some() {

@@ -132,6 +132,7 @@ impl<C: Responders> HostCore<C> {
             has_application: state.application().is_some(),
             is_newly_restored: false,
             results: None,
+            taken_at: None,
             forwarder: Forwarder::new(&config, seed),
             batcher,
             admission: Admission::new(config),

@@ -7,7 +7,7 @@ use quorate_replicator::{
     ReadError, Scope, SubscribeError,
 };
 
-use super::HostCore;
+use super::{HostCore, TAKING};
 use crate::calls::reads::{ReadKind, Waiting};
 use crate::calls::responders::{Answer, Responder, Responders};
 use crate::effects::Effects;
@@ -107,6 +107,7 @@ impl<C: Responders> HostCore<C> {
         }
         if let Admin::Change(change) = admin {
             self.integrity.check_member_change(change, &self.log)?;
+            self.taken_at.map_or(Ok(()), |_| Err(AdminError::Refused { reason: TAKING.into() }))?;
         }
         // An older member would ignore the change, and then have another member list.
         if let Admin::Change(MemberChange::SetData { .. }) = admin

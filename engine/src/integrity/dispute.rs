@@ -187,7 +187,8 @@ impl Integrity {
         let way_out = state.departure.first.as_ref().filter(|_| status.is_alone()).map(|other| {
             let (id, consequences) = (other.id(), OtherOutcomes::CONSEQUENCES);
             format!(
-                "{other}: {HISTORY_ADVICE}. Or go on with the outcomes of this program, \
+                "{other}: {HISTORY_ADVICE}. It is enough to start that version, and to end it with \
+                 `Node::close`. Or go on with the outcomes of this program, \
                  after a copy of the data: add the override \"{id}\" to the file CONSENT in the \
                  data directory, or pass it to `NodeBuilder::accept_other_outcomes`; with `App`, or with custom \
                  shards, run `quorate recover --accept-other-outcomes {id}`. {consequences}"

@@ -31,7 +31,8 @@ pub(crate) enum ApplyError {
     Unreadable { index: Index, error: BatchError },
     #[error(
         "index {index} contains a frame that this version does not support: {reason}; upgrade \
-         this node to continue, or undo the edit after which it cannot read the frame"
+         this node to continue, or run the program that wrote the frame. A single node only needs to \
+         start and close that program"
     )]
     Unsupported { index: Index, reason: String },
     #[error(

@@ -11,9 +11,6 @@ use quorate_driver_api::StateHash;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
-use super::GroupState;
-use super::apply::ApplyError;
-
 /// The values that the steps of a program have left. This is stored, so it must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Results {
@@ -22,7 +19,7 @@ pub struct Results {
     /// The results of the steps up to this index are missing. Either a checkpoint has them, or they
     /// were too large.
     pub base: Index,
-    history: StateHash,
+    pub(super) history: StateHash,
     /// The values that have changed after `base`, in the encoding of the application.
     pub values: Bytes,
 }
@@ -53,42 +50,4 @@ pub(crate) struct Recorder {
     pub(crate) checkpoint: Option<Index>,
     /// The last step whose results the shell has. `None` if it has none.
     pub(crate) recorded: Option<Index>,
-}
-
-impl GroupState {
-    /// Checks the batch that was just applied against the [`Past`], and returns its results.
-    #[inline]
-    pub(crate) fn end_batch(&mut self) -> Result<Option<Box<Results>>, ApplyError> {
-        let Some(past) = self.recorder.past.as_ref() else { return Ok(None) };
-        let (index, history) = (self.history.index(), self.history.hash());
-        let Some(application) = self.machine.application() else { return Ok(None) };
-        let may_step = index > past.end || past.replayable.contains(&index);
-        if !may_step && application.last_step() == index {
-            let steps = application.steps_in(index..=index).unwrap_or_default();
-            return Err(ApplyError::OtherBuild { steps });
-        }
-        match past.taken.clone().filter(|taken| taken.index == index) {
-            Some(taken) if taken.history != history => {
-                let goes_on = self.depart(index, &taken.history);
-                goes_on.then_some(()).ok_or(ApplyError::OtherHistory { index, at: index })?;
-            }
-            Some(taken) if !taken.values.is_empty() => {
-                application.take_results(&taken.values).map_err(ApplyError::NotCommitted)?;
-            }
-            _ => {}
-        }
-        Ok(self.new_results())
-    }
-
-    /// Returns the results, once the replay has ended, unless the shell has them.
-    pub(crate) fn new_results(&mut self) -> Option<Box<Results>> {
-        let (index, Recorder { past, checkpoint, recorded }) = (self.applied(), &mut self.recorder);
-        let checkpoint = checkpoint.filter(|_| past.as_ref().is_some_and(|it| index >= it.end))?;
-        let application = self.machine.application()?;
-        let last_step = Some(application.last_step());
-        (std::mem::replace(recorded, last_step) != last_step).then(|| {
-            let (base, values) = application.results(checkpoint);
-            Box::new(Results { index, base, history: self.history.hash(), values: values.into() })
-        })
-    }
 }

@@ -16,8 +16,8 @@ const HEAD_BYTES: u64 = 256 << 10;
 /// The notes of an ELF file follow its headers, within this many bytes.
 const NOTES_BYTES: usize = 4 << 10;
 
-/// The id of the executable or library that has this code. If that cannot be read, the id is random,
-/// so that it differs from all others.
+/// The id of the executable or library that has this code. If that cannot be read, the id is
+/// random, so that it differs from all others.
 pub(crate) static BUILD: LazyLock<u64> = LazyLock::new(|| {
     // The second path works even after an upgrade has replaced the file.
     let path = library().unwrap_or_else(|| "/proc/self/exe".into());

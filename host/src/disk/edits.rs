@@ -18,11 +18,11 @@ use std::sync::Arc;
 
 use quorate_engine::{GroupStores, HostCore, Past, RecoveredCheckpoint, ReplayReplica, Responders};
 use quorate_replicator::application::{Application, Edit, Program};
-use quorate_replicator::{GroupId, OpenError, RestoreError};
+use quorate_replicator::{GroupId, OpenError};
 use quorate_storage::{DataDir, Disk, Index, Inventory, replace_file};
 
 use self::drops::Drops;
-use self::files::{CONSENT, drops_file, read, remove, results_file, unusable};
+use self::files::{CONSENT, OLDER_RELEASE, drops_file, read, remove, results_file, unusable};
 use self::results::Owner;
 pub(crate) use self::results::ResultsFile;
 use crate::HostConfig;
@@ -91,6 +91,10 @@ impl Edits {
         self.overrides[0].insert(REPLAY.into());
     }
 
+    fn follows_older_release(&self) -> bool {
+        matches!(self.files.read(OLDER_RELEASE), Ok(Some(_)))
+    }
+
     fn allows(&self, id: &str) -> bool {
         self.overrides.iter().any(|ids| ids.contains(id))
     }
@@ -118,9 +122,10 @@ impl Edits {
         let (checkpoint, end) = (log.start() - 1, *log.end());
         // An unreadable file counts as one without any intact part.
         let bytes = self.files.read(&results_file(group)).unwrap_or(Some(Vec::new()));
+        let bytes = bytes.filter(|_| is_alone && !self.follows_older_release());
         let build = self.run.build ^ application.program();
         let own = Owner { build, since: checkpoint, ..self.run.clone() };
-        let (mut past, mut own) = results::plan(bytes.as_deref().filter(|_| is_alone), own, end);
+        let (mut past, mut own) = results::plan(bytes.as_deref(), own, end);
         let mut found = Found::new(group, checkpoint, application);
         let is_replayable = |index| past.replayable.contains(&index);
         found.may_lose_results =
@@ -135,7 +140,10 @@ impl Edits {
                     (past.taken, own.inherited, found.may_lose_results) = (None, None, true);
                 }
                 Err(problem) => {
-                    return Err(RestoreError::new(format!("{problem}. Or {}", Past::ADVICE)).into());
+                    return Err(unreplayable(format!(
+                        "{problem}. If the earlier program has stored it wrongly, {}",
+                        Past::ADVICE
+                    )));
                 }
             }
         }
@@ -170,7 +178,7 @@ impl Edits {
                 stored.recovered.entries.iter().filter(|it| is_guarded && log.contains(&it.index));
             entries.try_for_each(|it| replica.advance(it)).map_err(unreplayable)?;
         }
-        self.check_offline(&all).map_err(unreplayable)
+        self.check_offline(&all)
     }
 
     /// Judges data that goes on as a single node, and whose caller keeps the original.
@@ -202,12 +210,19 @@ impl Edits {
             let copy = data_dir.join(format!("kept-log-{number}"));
             match copy::make((directory, data_dir), &copy, kept_free) {
                 Ok(()) => {
-                    tracing::warn!("the data from before the override is in {}", copy.display())
+                    tracing::warn!("a copy from before the override is in {}", copy.display())
                 }
                 Err(error) => tracing::warn!("the override goes ahead without a copy: {error}"),
             }
         }
         self.remember(found)?;
+        if self.follows_older_release() {
+            let mut stale =
+                found.iter().map(|it| results_file(it.group)).chain([OLDER_RELEASE.into()]);
+            stale.try_for_each(|name| {
+                remove(&*self.root, &name).map_err(|it| unusable(&name, &it))
+            })?;
+        }
         if (replays_once || !loses_fields)
             && let Err(error) = remove(&*self.root, CONSENT)
         {
@@ -263,7 +278,7 @@ impl Edits {
             Some(dropped_for) => refusal::of_data((group, edit, dropped_for), is_alone, &lacking),
             None => refusal::of_program(edit, is_alone, &lacking),
         };
-        Err(RestoreError::new(problem).into())
+        Err(unreplayable(problem))
     }
 
     fn drops(&self, group: GroupId) -> Result<Drops, OpenError> {

@@ -177,7 +177,7 @@ impl GroupSlot {
     }
 }
 
-/// Sends an answer. Returns the subscription that it begins, with its recipient if that still waits.
+/// Sends an answer. Returns the subscription that it begins, and its recipient if that waits.
 pub(crate) fn send(answer: Answer<Waiters>) -> Option<(SubscriptionId, Option<Recipient>)> {
     // A send fails only if the caller has stopped waiting. The frame's decision still stands.
     match answer {

@@ -13,6 +13,7 @@ use quorate_replicator::msgpack::Head;
 use super::encoding::draft::Draft;
 use super::panics::catching;
 use super::registry::Type;
+use super::schema::join;
 use super::schema::node::{Id, Node};
 use super::stored_map::{Pairs, values_of};
 use super::value::Value;
@@ -245,11 +246,6 @@ fn head(value: &[u8]) -> Head<'_> {
 
 fn name(key: &[u8]) -> &str {
     if let Head::Text(name) = head(key) { name } else { "*" }
-}
-
-pub(super) fn join(path: &str, name: &str) -> String {
-    let name = format!("{name:.64}");
-    format!("{path}{}{}", if path.is_empty() { "" } else { "." }, name.escape_debug())
 }
 
 /// Returns the items of a list, or the keys and values of a map. Serde has read or written them, so

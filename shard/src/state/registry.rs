@@ -151,7 +151,8 @@ impl Type {
     pub(super) fn removal(&self, paths: &BTreeSet<String>, after: u32) -> String {
         let version = self.version().max(after + 1);
         let all = self.removed.iter().copied().chain(paths.iter().map(|it| (version, it.as_str())));
-        let all = Vec::from_iter(all);
+        // A dropped map within `flatten` has a path for each of its keys.
+        let all = Vec::from_iter(all.take(self.removed.len() + 64));
         format!("const VERSION: u32 = {version}; const REMOVED: &[(u32, &str)] = &{all:?};")
     }
 }

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use self::node::{Id, Node};
 use super::fields::Entry;
-use super::losses::join;
 
 /// A graph of nodes, whose first is the type itself. An empty one reveals nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,4 +187,10 @@ impl Schema {
         }
         lacking
     }
+}
+
+/// Appends a name to a [path](quorate_replicator::application::Edit).
+pub(super) fn join(path: &str, name: &str) -> String {
+    let name = format!("{name:.64}");
+    format!("{path}{}{}", if path.is_empty() { "" } else { "." }, name.escape_debug())
 }

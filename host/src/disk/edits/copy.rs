@@ -8,13 +8,16 @@ use quorate_storage::{DataDir, Disk as _, RealDisk, replace_file};
 use super::files::is_record;
 use crate::disk::generated_key;
 
-/// Makes the `copy`, and leaves `kept_free` bytes. It replaces one with the same checkpoints, which
-/// has less of the log.
+/// Makes the `copy`, and leaves `kept_free` bytes. An existing copy stays, because a later start
+/// with the same override finds data that has already lost something.
 pub(super) fn make(
     (directory, data_dir): (&DataDir, &Path),
     copy: &Path,
     kept_free: u64,
 ) -> io::Result<()> {
+    if matches!(DataDir::peek(&RealDisk::new(copy)), Ok(Some(_))) {
+        return Ok(());
+    }
     if copy.try_exists()? {
         fs::remove_dir_all(copy)?;
     }

@@ -13,6 +13,9 @@ pub(super) const CONSENT: &str = "CONSENT";
 
 const RESULTS: &str = "RESULTS";
 
+/// Releases before 0.2.0 write this file when they start, and ignore those with results.
+pub(super) const OLDER_RELEASE: &str = "BUILD";
+
 /// Returns whether a file of the data directory is one that guards edits.
 pub(super) fn is_record(name: &str) -> bool {
     name.starts_with(RESULTS) || name.ends_with(drops::SUFFIX)

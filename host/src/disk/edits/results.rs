@@ -40,26 +40,23 @@ pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Ow
     let checkpoint = own.since;
     let mut parts = file.unwrap_or_default().chunks(PART_BYTES);
     let owner = parts.next().and_then(decode::<Owner>);
-    let (taken, replayable) =
-        match (owner, parts.filter_map(decode::<Results>).max_by_key(|it| it.index)) {
-            // An older release, a member of a cluster or a recovery has written the log.
-            (owner, _)
-                if file.is_none() || owner.as_ref().is_some_and(|it| it.store != own.store) =>
-            {
-                (None, 0..Index::MAX)
-            }
-            (Some(owner), _) if owner.build == own.build => {
-                own.since = own.since.min(owner.since);
-                (owner.inherited, owner.since + 1..Index::MAX)
-            }
-            // The batches after the slot were never answered, unless a reboot has lost a newer slot.
-            (Some(owner), Some(slot)) if slot.index <= end => {
-                let replayable =
-                    slot.base + 1..if owner.boot == own.boot { Index::MAX } else { slot.index + 1 };
-                (Some(slot), replayable)
-            }
-            _ => (None, 0..0),
-        };
+    let newest = parts.filter_map(decode::<Results>).max_by_key(|it| it.index);
+    let is_absent = file.is_none() || owner.as_ref().is_some_and(|it| it.store != own.store);
+    let (taken, replayable) = match (owner, newest) {
+        // An older release, a member of a cluster or a recovery has written the log.
+        _ if is_absent => (None, 0..Index::MAX),
+        (Some(owner), _) if owner.build == own.build => {
+            own.since = own.since.min(owner.since);
+            (owner.inherited, owner.since + 1..Index::MAX)
+        }
+        (Some(owner), Some(slot)) if slot.index <= end => {
+            // Later batches were never answered, unless a reboot has lost a newer slot.
+            let until = if owner.boot == own.boot { Index::MAX } else { slot.index + 1 };
+            let replayable = slot.base + 1..until;
+            (Some(slot), replayable)
+        }
+        _ => (None, 0..0),
+    };
     own.inherited = taken.filter(|taken| checkpoint < taken.index && taken.index <= end);
     (Past { taken: own.inherited.clone(), replayable, end }, own)
 }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use quorate::NodeId;
 use quorate::state::Replicated;
 use quorate::testing::{Cluster, ClusterBuilder, LinkFaults};
+use quorate::{Consistency, NodeId};
 use tokio::time::{sleep, timeout};
 
-use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses};
+use super::single::NoMail;
+use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses, shard};
 use crate::cluster::{MINUTE, add, start};
 
 const FIRST: NodeId = NodeId::new(1);
@@ -54,6 +55,26 @@ async fn idle_node_survives_a_crash_and_an_edit_and_then_grows() {
             assert_eq!(first.groups[0].history, new.groups[0].history, "{first:?}\n{new:?}");
         }
         assert_eq!(addresses::<1>(cluster.node(FIRST)).await, 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_member_gets_the_results_that_a_single_node_has_taken() {
+    for driver in ["raft", "quorum"] {
+        // The crash is a power cut, which only the results of the first command survive.
+        let mut cluster = before_edit::<Users<NoMail>>(driver, 1).await;
+        restart(&mut cluster, FIRST).await;
+        let new = cluster.join().await.unwrap();
+        if driver == "raft" {
+            add(cluster.node(FIRST), cluster.node(new)).await;
+        }
+        sleep(MINUTE).await;
+        for id in [FIRST, new] {
+            let users =
+                cluster.node(id).state::<Users<NoMail>>(&shard()).consistency(Consistency::Local);
+            let first = users.read(|it| it.all.get(&0).map(|user| user.mail.is_some())).await;
+            assert_eq!(first.unwrap(), Some(true), "{driver}, {id}");
+        }
     }
 }
 

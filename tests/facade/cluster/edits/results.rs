@@ -11,6 +11,7 @@ use quorate::{Config, ErrorKind, Node, NodeBuilder, Registry};
 use quorate_driver_local::Local;
 use quorate_driver_raft::RaftDriver;
 use quorate_host::{HostConfig, Hosted, Rehearsal};
+use quorate_replicator::{BackupRequest, Consistency};
 use quorate_shard::ShardsBuilder;
 use quorate_storage::{Disk, DiskFile, Fault, Keep, OpenMode, RealDisk, SimDisk};
 use serde::{Deserialize, Serialize};
@@ -313,19 +314,33 @@ async fn switch_and_recovery_take_the_results() {
     }
 }
 
-/// An older release leaves the file as it is.
+/// An older release leaves the file as it is, and writes one of its own.
 #[tokio::test(start_paused = true)]
 async fn stale_file_never_overwrites_newer_data() {
     for closes in [true, false] {
         let data = killed("local", 0).await;
-        let file = data.0.node.data_dir.join("RESULTS");
-        let (stale, node) = (std::fs::read(&file).unwrap(), data.open::<Account<0>>().await);
+        let [file, mark] = ["RESULTS", "BUILD"].map(|it| data.0.node.data_dir.join(it));
+        let stale = std::fs::read(&file).unwrap();
+        std::fs::remove_file(&file).unwrap();
+        let node = data.open::<Account<10>>().await;
         assert!(deposit(&node, 0).await);
         if closes { node.close().await } else { node.backend().close().await }.unwrap();
         std::fs::write(file, stale).unwrap();
-        let expected = if closes { 1500 } else { 1490 };
-        assert_eq!(balance::<10>(&data.open::<Account<10>>().await).await, expected);
+        if !closes {
+            std::fs::write(&mark, "1 0").unwrap();
+        }
+        let node = data.open::<Account<10>>().await;
+        assert_eq!((balance::<10>(&node).await, mark.exists()), (1470, false));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_waits_for_a_checkpoint_with_the_taken_results() {
+    let data = killed("local", 0).await;
+    let node = data.open::<Account<10>>().await;
+    let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
+    let backup = node.backend().admin().backup(request, MINUTE).await.unwrap();
+    assert!(backup.head().groups[0].checkpoint.is_some());
 }
 
 #[tokio::test(start_paused = true)]

@@ -181,6 +181,9 @@ async fn override_drops_a_field_once_after_a_copy() {
         let mut data = Data::new("local", closes).await;
         let (refusal, directory) = (data.refusal::<Users<Renamed>>().await, &data.0.node.data_dir);
         std::fs::write(directory.join("CONSENT"), refusal.split('"').nth(1).unwrap()).unwrap();
+        let node = data.open::<Users<Renamed>>().await;
+        node.state::<Users<Renamed>>(&shard()).propose(Both::Add).await.unwrap();
+        node.backend().close().await.unwrap();
         for _ in 0..2 {
             data.open::<Users<Renamed>>().await.close().await.unwrap();
         }
@@ -193,7 +196,7 @@ async fn override_drops_a_field_once_after_a_copy() {
 /// A rule that changes only the value: new users have no address.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct NoMail {
-    mail: Option<String>,
+    pub(super) mail: Option<String>,
 }
 
 /// Counts its deadlines and migrations.

@@ -77,9 +77,11 @@ async fn first_call_that_requires_a_leader_fails_before_it_writes() {
     hub.disconnect(NodeId::new(1));
     let leader = || async { one.node.status().groups[0].leader };
     until_async("no leader", PATIENCE, leader, Option::is_none).await;
+    // A background write may have begun meanwhile.
+    let before = in_flight().await;
     let put = cut_off.with("hasleader", "true").put("b", "2").await;
     assert_fails(put, Code::Unavailable, "etcdserver: no leader");
-    assert_eq!(one.node.status().groups[0].in_flight, 0);
+    assert!(in_flight().await <= before);
 }
 
 /// A restarted node would otherwise show an older revision than before.
