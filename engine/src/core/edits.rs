@@ -45,7 +45,9 @@ impl<C: Responders> HostCore<C> {
     pub fn set_past(&mut self, past: Past) {
         // A checkpoint could have results that the replay has yet to replace or to refuse.
         self.checkpoints.held_until = if self.is_alone() { past.end } else { 0 };
-        self.taken_at = past.taken.as_ref().filter(|it| !it.values.is_empty()).map(|it| it.index);
+        // Offline work stores no checkpoint before it hands the state over.
+        let taken = past.taken.as_ref().filter(|it| !it.values.is_empty());
+        self.taken_at = taken.filter(|_| self.checkpoints.schedule.stores()).map(|it| it.index);
         self.checkpoints.schedule.request(self.taken_at.unwrap_or(0));
         let checkpoint = self.is_alone().then(|| self.checkpoints.on_disk());
         self.state.recorder = Recorder { past: Some(past), checkpoint, recorded: Some(Index::MAX) };

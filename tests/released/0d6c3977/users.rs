@@ -61,7 +61,6 @@ impl<U: User, const VERSION: u32, const OFFSET: usize> Replicated for Users<U, V
     const NAME: &str = "users";
     const VERSION: u32 = VERSION;
     const REMOVED: &[(u32, &str)] = if VERSION > 1 { &[(2, "all.*.mail")] } else { &[] };
-    const REMOVED: &[(u32, &str)] = if VERSION > 1 { &[(2, "all.*.mail")] } else { &[] };
     type Command = Command;
     type Reply = usize;
 
