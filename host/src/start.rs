@@ -237,7 +237,7 @@ pub(crate) fn start(
         Watchdog::start(Arc::clone(&inbox), Arc::clone(&env.clock)).map_err(thread_failed)?;
     let is_inline = inbox.is_lockstep() || env.clock.follows_runtime();
     let results = (!results.is_empty())
-        .then(|| ResultsWriter::start(results, Arc::clone(&watchdog), is_inline));
+        .then(|| ResultsWriter::start(results, Arc::clone(&watchdog.held), is_inline));
     let results = results.transpose().map_err(thread_failed)?;
     let close_deadline = CloseDeadline::default();
     let proofs = reader.clone();

@@ -16,6 +16,7 @@ use crate::disk::damage::scrub::Scrubbing;
 use crate::driver::ConfiguredDriver;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::lockstep::SteppedLog;
+use crate::threads::results_writer::writing_after;
 use crate::threads::shared::Shared;
 
 /// A record may fill at most half a segment. The largest record is a full batch plus one frame of
@@ -211,9 +212,11 @@ impl Files {
         }
         let inbox = Arc::clone(&shared.inbox);
         let on_durable: OnDurable = Box::new(move |durable| match durable {
-            Ok(durable) => inbox.report_all(durable.iter().map(|(group, seq)| {
-                Command::Group(group.number() as usize, ForGroup::Durable(*seq))
-            })),
+            Ok(durable) => writing_after(|| {
+                inbox.report_all(durable.iter().map(|(group, seq)| {
+                    Command::Group(group.number() as usize, ForGroup::Durable(*seq))
+                }))
+            }),
             Err(error) => inbox.report_to_thread(Command::LogFailed(error.clone())),
         });
         let shared = Arc::clone(shared);

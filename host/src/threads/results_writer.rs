@@ -1,57 +1,76 @@
 //! Writes the results of a single node's commands, and only then answers their callers.
 //!
-//! Even a buffered write can wait for the disk, which a round must never do.
+//! Even a buffered write can wait for the disk, which a round must never do. The log's thread may,
+//! so it writes after the rounds that it has run, which saves a switch to this module's thread.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
 use quorate_engine::{Answer, Results};
 
 use crate::disk::edits::ResultsFile;
 use crate::rounds::group_slot::{GroupSlot, send};
 use crate::threads::waiters::Waiters;
-use crate::threads::watchdog::Watchdog;
 use crate::threads::workers::Worker;
 
 /// A group, the argument of [`ResultsFile::keep`] if that is due, and the answers that follow it.
 type Job = (usize, Option<Option<Results>>, Vec<Answer<Waiters>>);
 
+/// Runs the queued jobs, in their order.
+type RunJobs = Box<dyn Fn() + Send>;
+
+thread_local! {
+    static AFTER_ROUNDS: RefCell<Option<Vec<RunJobs>>> = const { RefCell::new(None) };
+}
+
+/// Runs `rounds`, and then the writes that they have queued.
+pub(crate) fn writing_after(rounds: impl FnOnce()) {
+    AFTER_ROUNDS.set(Some(Vec::new()));
+    rounds();
+    AFTER_ROUNDS.take().into_iter().flatten().for_each(|run| run());
+}
+
 #[derive(Debug)]
 pub(crate) struct ResultsWriter {
-    pub(crate) worker: Worker<Job>,
-    watchdog: Arc<Watchdog>,
+    pub(crate) worker: Worker<RunJobs>,
+    jobs: mpsc::Sender<Job>,
+    files: Arc<Mutex<Files>>,
+    held: Arc<AtomicUsize>,
+}
+
+#[derive(Debug)]
+struct Files {
+    files: Vec<ResultsFile>,
+    jobs: mpsc::Receiver<Job>,
+    /// The writes that have failed, by group. They go on holding answers back.
+    due: BTreeMap<usize, Option<Results>>,
 }
 
 impl ResultsWriter {
     /// In paused time, the writer `is_inline`, because the clock would not wait for its thread.
     pub(crate) fn start(
-        mut files: Vec<ResultsFile>,
-        watchdog: Arc<Watchdog>,
+        files: Vec<ResultsFile>,
+        held: Arc<AtomicUsize>,
         is_inline: bool,
     ) -> io::Result<Self> {
-        let (held, mut due) = (Arc::clone(&watchdog.held), BTreeMap::new());
-        let work = move |(group, results, answers): Job| {
-            // A failed write goes on holding answers back, and the next job repeats it.
-            let has_failed = !due.is_empty();
-            due.extend(results.map(|results| (group, results)));
-            due.retain(|group, results| files[*group].keep(results.as_ref()).is_err());
-            held.fetch_sub(usize::from(has_failed) + usize::from(due.is_empty()), SeqCst);
-            // Without its answer, a caller learns that the outcome is unknown.
-            answers.into_iter().filter(|_| !due.contains_key(&group)).for_each(|it| drop(send(it)));
-        };
         let worker = match is_inline {
-            true => Worker::Inline(Box::new(work)),
-            false => Worker::start("quorate-results", |jobs| jobs.into_iter().for_each(work))?,
+            true => Worker::Inline(Box::new(|run: RunJobs| run())),
+            false => Worker::start("quorate-results", |runs| {
+                runs.into_iter().for_each(|run: RunJobs| run())
+            })?,
         };
-        Ok(Self { worker, watchdog })
+        let (sender, jobs) = mpsc::channel();
+        let files = Arc::new(Mutex::new(Files { files, jobs, due: BTreeMap::new() }));
+        Ok(Self { worker, jobs: sender, files, held })
     }
 
     /// Takes the results of a turn, and its decisions if they must wait for a write.
     pub(crate) fn take(&mut self, group: usize, slot: &mut GroupSlot) {
         let results = slot.core.take_results();
-        if results.is_none() && self.watchdog.held.load(SeqCst) == 0 {
+        if results.is_none() && (slot.effects.answers.is_empty() || self.held.load(SeqCst) == 0) {
             return;
         }
         let is_decision = |answer: &mut Answer<_>| {
@@ -61,9 +80,27 @@ impl ResultsWriter {
             )
         };
         let answers = Vec::from_iter(slot.effects.answers.extract_if(.., is_decision));
-        if results.is_some() || !answers.is_empty() {
-            self.watchdog.held.fetch_add(1, SeqCst);
-            self.worker.submit((group, results, answers));
+        self.held.fetch_add(1, SeqCst);
+        self.jobs.send((group, results, answers)).expect("this writer has the receiver");
+        let (files, held) = (Arc::clone(&self.files), Arc::clone(&self.held));
+        let run = Box::new(move || files.lock().unwrap_or_else(PoisonError::into_inner).run(&held));
+        AFTER_ROUNDS.with_borrow_mut(|after| match (after, &mut self.worker) {
+            (Some(after), Worker::Thread(..)) => after.push(run),
+            (_, worker) => worker.submit(run),
+        });
+    }
+}
+
+impl Files {
+    fn run(&mut self, held: &AtomicUsize) {
+        let Self { files, jobs, due } = self;
+        for (group, results, answers) in jobs.try_iter() {
+            let has_failed = !due.is_empty();
+            due.extend(results.map(|results| (group, results)));
+            due.retain(|group, results| files[*group].keep(results.as_ref()).is_err());
+            held.fetch_sub(usize::from(has_failed) + usize::from(due.is_empty()), SeqCst);
+            // Without its answer, a caller learns that the outcome is unknown.
+            answers.into_iter().filter(|_| !due.contains_key(&group)).for_each(|it| drop(send(it)));
         }
     }
 }
