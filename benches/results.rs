@@ -52,7 +52,7 @@ async fn main() -> Result<(), Error> {
         for _ in 0..15 {
             time(&mut commands, async || table.propose(rows).await.expect("a command")).await;
             let put = async || kv.put(&key, b"k", b"v", Default::default()).await;
-            time(&mut puts, async || drop(put().await.expect("a put"))).await;
+            time(&mut puts, async || put().await.map(drop).expect("a put")).await;
         }
         let [command, put] = [commands, puts].map(|mut times| {
             times.sort();

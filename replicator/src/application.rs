@@ -11,7 +11,7 @@ pub use edit::{Edit, Program};
 pub use read_gate::{Applying, Read, ReadGate, Reading, RunningRead};
 use serde::{Deserialize, Serialize};
 
-use crate::{Frame, Position, TimelineId};
+use crate::{Frame, Position, RestoreError, TimelineId};
 
 /// The most bytes of changed values that a single node keeps for the next build, in each group.
 pub const RESULTS_BYTES_MAX: usize = 64 << 10;
@@ -74,12 +74,12 @@ pub trait Application {
 
     /// Returns how this program differs from such values of another build, or why it cannot decode
     /// them.
-    fn judge_results(&self, _values: &[u8]) -> Result<Vec<Edit>, String> {
+    fn judge_results(&self, _values: &[u8]) -> Result<Vec<Edit>, RestoreError> {
         Ok(Vec::new())
     }
 
     /// Replaces its own values with those, or returns why it cannot decode them.
-    fn take_results(&mut self, _values: &[u8]) -> Result<(), String> {
+    fn take_results(&mut self, _values: &[u8]) -> Result<(), RestoreError> {
         Ok(())
     }
 

@@ -706,11 +706,11 @@ impl Application for ShardMachine {
         self.types.unstored.results(&self.world, checkpoint)
     }
 
-    fn judge_results(&self, values: &[u8]) -> Result<Vec<Edit>, String> {
+    fn judge_results(&self, values: &[u8]) -> Result<Vec<Edit>, RestoreError> {
         unstored::judge(self.shards.registry(), values)
     }
 
-    fn take_results(&mut self, values: &[u8]) -> Result<(), String> {
+    fn take_results(&mut self, values: &[u8]) -> Result<(), RestoreError> {
         unstored::take(self.shards.registry(), &self.world, values)
     }
 

@@ -92,6 +92,8 @@ impl<C: Responders> HostCore<C> {
         if !is_alone && recorded.take().is_some() {
             self.results = Some(None);
         }
-        self.results = self.state.new_results().map(Some).or(self.results.take());
+        if let Some(results) = self.state.new_results() {
+            self.results = Some(Some(results));
+        }
     }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use quorate_engine::{GroupStores, HostCore, Past, RecoveredCheckpoint, ReplayReplica, Responders};
 use quorate_replicator::application::{Application, Edit, Program};
-use quorate_replicator::{GroupId, OpenError};
+use quorate_replicator::{GroupId, OpenError, RestoreError};
 use quorate_storage::{DataDir, Disk, Index, Inventory, replace_file};
 
 use self::drops::Drops;
@@ -139,7 +139,7 @@ impl Edits {
                 Err(_) if self.allows(REPLAY) => {
                     (past.taken, own.inherited, found.may_lose_results) = (None, None, true);
                 }
-                Err(problem) => {
+                Err(RestoreError { problem }) => {
                     return Err(unreplayable(format!(
                         "{problem}. If the earlier program has stored it wrongly, {}",
                         Past::ADVICE
@@ -269,7 +269,8 @@ impl Edits {
                     is_overridden = true;
                 } else {
                     lacking.insert(id);
-                    refused.get_or_insert((*group, edit, lacks_data.then_some(dropped_for)));
+                    refused
+                        .get_or_insert_with(|| (*group, edit, lacks_data.then_some(dropped_for)));
                 }
             }
         }

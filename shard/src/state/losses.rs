@@ -125,7 +125,7 @@ impl<'a> Walk<'a> {
             Node::Tagged(tag, _) => stored.iter().find(|[key, _]| name(key) == tag),
             _ => None,
         };
-        let path = variant.map_or(path.clone(), |[_, variant]| join(&path, name(variant)));
+        let path = variant.map(|[_, variant]| join(&path, name(variant))).unwrap_or(path);
         for &[key, value] in stored {
             let other = written.remove(key);
             if other == Some(value) {

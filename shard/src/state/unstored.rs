@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
-use quorate_replicator::ShardKey;
 use quorate_replicator::application::{Edit, RESULTS_BYTES_MAX};
+use quorate_replicator::{RestoreError, ShardKey};
 use serde_bytes::Bytes as ByteString;
 
 use super::catalog::{ValueId, describe};
@@ -75,7 +75,7 @@ impl Unstored {
             }
             let content = ByteString::new(content.as_ref()?);
             room = room.checked_sub(content.len())?;
-            values.push((&*namespace, *name, content));
+            values.push((namespace, *name, content));
         }
         let (catalog, mut encoded) = (world.types().catalog(), Vec::new());
         let mut types = BTreeMap::new();
@@ -91,8 +91,9 @@ impl Unstored {
 }
 
 /// Returns what this program would lose of the values that [`Unstored::results`] has encoded.
-pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, String> {
-    let (types, values): Encoded<'_> = decode_body(encoded).map_err(|it| it.to_string())?;
+pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, RestoreError> {
+    let (types, values): Encoded<'_> =
+        decode_body(encoded).map_err(|it| RestoreError::new(it.to_string()))?;
     // The replay refuses a program that lacks a type or a version.
     let known = registry.iter().filter_map(|own| Some((own, *types.get(own.name)?)));
     let judge = |(own, (version, default)): (&Type, (u32, Option<&ByteString>))| {
@@ -106,10 +107,11 @@ pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, St
 }
 
 /// Replaces the values of a group with the encoded ones.
-pub(crate) fn take(registry: &Registry, world: &World, encoded: &[u8]) -> Result<(), String> {
-    let (_, values): Encoded<'_> = decode_body(encoded).map_err(|it| it.to_string())?;
+pub(crate) fn take(registry: &Registry, world: &World, encoded: &[u8]) -> Result<(), RestoreError> {
+    let (_, values): Encoded<'_> =
+        decode_body(encoded).map_err(|it| RestoreError::new(it.to_string()))?;
     for (namespace, name, content) in values {
-        let value = decode(registry.get(name)?, &namespace, content)?;
+        let value = decode(registry.get(name).map_err(RestoreError::new)?, &namespace, content)?;
         let Some(shard) = world.shard(&namespace) else { continue };
         if let Some(held) = world.write(&shard).values.get_mut(name.as_bytes()) {
             held.value = value;
@@ -118,9 +120,13 @@ pub(crate) fn take(registry: &Registry, world: &World, encoded: &[u8]) -> Result
     Ok(())
 }
 
-fn decode(own: &Type, namespace: &ShardKey, content: &[u8]) -> Result<Box<dyn Value>, String> {
+fn decode(
+    own: &Type,
+    namespace: &ShardKey,
+    content: &[u8],
+) -> Result<Box<dyn Value>, RestoreError> {
     catching(|| (own.decode)(content, &Arc::default())).flatten().map_err(|problem| {
         let value = describe(&(namespace.clone(), own.name));
-        format!("this program cannot decode {value}: {problem}; {ADD_DEFAULTS}")
+        RestoreError::new(format!("this program cannot decode {value}: {problem}; {ADD_DEFAULTS}"))
     })
 }
