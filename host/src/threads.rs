@@ -1,5 +1,6 @@
 //! The threads of a node besides those of its callers, and what passes between all of them.
 
+pub(crate) mod after_rounds;
 pub(crate) mod appliers;
 pub(crate) mod carried;
 pub(crate) mod command;

@@ -28,6 +28,8 @@ pub fn run_mistakes(
     TRIGGER.set(0);
     in_paused_time(async {
         let mut cluster = Cluster::draw(driver, &[1, 1, 2, 3], seed, trace);
+        // Each start follows a power cut, after which a single node would refuse another program.
+        cluster.host.consent = "replay".into();
         let outcome = episodes(&mut cluster).await;
         cluster.end(outcome).await
     })

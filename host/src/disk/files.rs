@@ -14,9 +14,9 @@ use crate::HostConfig;
 use crate::disk::damage::opening::Mender;
 use crate::disk::damage::scrub::Scrubbing;
 use crate::driver::ConfiguredDriver;
+use crate::threads::after_rounds;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::lockstep::SteppedLog;
-use crate::threads::results_writer::writing_after;
 use crate::threads::shared::Shared;
 
 /// A record may fill at most half a segment. The largest record is a full batch plus one frame of
@@ -212,7 +212,7 @@ impl Files {
         }
         let inbox = Arc::clone(&shared.inbox);
         let on_durable: OnDurable = Box::new(move |durable| match durable {
-            Ok(durable) => writing_after(|| {
+            Ok(durable) => after_rounds::run(|| {
                 inbox.report_all(durable.iter().map(|(group, seq)| {
                     Command::Group(group.number() as usize, ForGroup::Durable(*seq))
                 }))

@@ -3,7 +3,6 @@
 //! Even a buffered write can wait for the disk, which a round must never do. The log's thread may,
 //! so it writes after the rounds that it has run, which saves a switch to this module's thread.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -13,29 +12,16 @@ use quorate_engine::{Answer, Results};
 
 use crate::disk::edits::ResultsFile;
 use crate::rounds::group_slot::{GroupSlot, send};
+use crate::threads::after_rounds::{self, Work};
 use crate::threads::waiters::Waiters;
 use crate::threads::workers::Worker;
 
 /// A group, the argument of [`ResultsFile::keep`] if that is due, and the answers that follow it.
 type Job = (usize, Option<Option<Results>>, Vec<Answer<Waiters>>);
 
-/// Runs the queued jobs, in their order.
-type RunJobs = Box<dyn Fn() + Send>;
-
-thread_local! {
-    static AFTER_ROUNDS: RefCell<Option<Vec<RunJobs>>> = const { RefCell::new(None) };
-}
-
-/// Runs `rounds`, and then the writes that they have queued.
-pub(crate) fn writing_after(rounds: impl FnOnce()) {
-    AFTER_ROUNDS.set(Some(Vec::new()));
-    rounds();
-    AFTER_ROUNDS.take().into_iter().flatten().for_each(|run| run());
-}
-
 #[derive(Debug)]
 pub(crate) struct ResultsWriter {
-    pub(crate) worker: Worker<RunJobs>,
+    pub(crate) worker: Worker<Work>,
     jobs: mpsc::Sender<Job>,
     files: Arc<Mutex<Files>>,
     held: Arc<AtomicUsize>,
@@ -57,9 +43,9 @@ impl ResultsWriter {
         is_inline: bool,
     ) -> io::Result<Self> {
         let worker = match is_inline {
-            true => Worker::Inline(Box::new(|run: RunJobs| run())),
+            true => Worker::Inline(Box::new(|run: Work| run())),
             false => Worker::start("quorate-results", |runs| {
-                runs.into_iter().for_each(|run: RunJobs| run())
+                runs.into_iter().for_each(|run: Work| run())
             })?,
         };
         let (sender, jobs) = mpsc::channel();
@@ -84,10 +70,10 @@ impl ResultsWriter {
         self.jobs.send((group, results, answers)).expect("this writer has the receiver");
         let (files, held) = (Arc::clone(&self.files), Arc::clone(&self.held));
         let run = Box::new(move || files.lock().unwrap_or_else(PoisonError::into_inner).run(&held));
-        AFTER_ROUNDS.with_borrow_mut(|after| match (after, &mut self.worker) {
-            (Some(after), Worker::Thread(..)) => after.push(run),
-            (_, worker) => worker.submit(run),
-        });
+        match &mut self.worker {
+            Worker::Inline(_) => run(),
+            worker => after_rounds::defer(run).into_iter().for_each(|run| worker.submit(run)),
+        }
     }
 }
 
