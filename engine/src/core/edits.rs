@@ -81,7 +81,9 @@ impl<C: Responders> HostCore<C> {
         let Recorder { past: Some(past), checkpoint, recorded } = &mut self.state.recorder else {
             return;
         };
-        if self.status.has_been_ready() {
+        let is_settled =
+            self.log.durable() == self.engine.last_seq() && !self.engine.has_deliveries();
+        if is_settled && self.status.has_been_ready() {
             // The end of the log may have been an entry that was never decided.
             (past.end, self.checkpoints.held_until) = (past.end.min(applied), 0);
         }

@@ -5,7 +5,7 @@ use super::apply::ApplyError;
 use super::results::{Recorder, Results};
 
 impl GroupState {
-    /// Checks the batch that was just applied against the [`Past`], and returns its results.
+    /// Checks the batch that was just applied against the past, and returns its results.
     #[inline]
     pub(crate) fn end_batch(&mut self) -> Result<Option<Box<Results>>, ApplyError> {
         let Some(past) = self.recorder.past.as_ref() else { return Ok(None) };

@@ -128,7 +128,7 @@ async fn story(machine: &mut Machine, note: usize, cut_at: u64) -> Option<(u64, 
 #[tokio::test(start_paused = true)]
 async fn third_build_keeps_all_results_or_is_refused_after_a_stop_at_each_disk_operation() {
     let stops = [None, Some(Keep::None), Some(Keep::Random)];
-    for (driver, note) in [("local", 10), ("raft", 10), ("local", LARGE)] {
+    for (driver, note) in [("local", 10), ("raft", 10), ("raft", LARGE)] {
         for (power_cut, mut cut_at) in stops.map(|it| (it, 0)) {
             let mut refused = 0;
             loop {
