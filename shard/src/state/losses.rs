@@ -156,8 +156,10 @@ impl<'a> Walk<'a> {
             }
         }
         self.losses.adds |= !written.is_empty();
-        for key in written.keys().filter(|_| is_struct) {
-            *self.losses.surplus.entry(join(&path, name(key))).or_default() += 1;
+        // A field that the struct only writes holds no data.
+        let Node::Struct(fields) = node else { return };
+        for name in written.into_keys().map(name).filter(|it| fields.contains_key(*it)) {
+            *self.losses.surplus.entry(join(&path, name)).or_default() += 1;
         }
     }
 

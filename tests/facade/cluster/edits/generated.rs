@@ -241,7 +241,9 @@ async fn members_lose_nothing_in_rollouts_and_rollbacks() {
         let driver = if seed % 4 == 3 { "quorum" } else { "raft" };
         let site = Site::simulated(driver, 3, edit[0]).await;
         let mut story = Story::new(site, format!("seed {seed}, {driver}, {}", edit[0]));
-        roll(&mut story, edit, &mut rng, driver == "raft").await;
+        // The manual lists that a node cannot tell whether a snapshot lacks a hidden field.
+        let joins = driver == "raft" && !edit.iter().any(Program::hides_fields);
+        roll(&mut story, edit, &mut rng, joins).await;
     }
 }
 

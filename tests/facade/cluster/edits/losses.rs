@@ -57,6 +57,7 @@ parts! {
     AliasAround { #[serde(alias = "inner")] outer: OnlyB }
     Random { #[serde(alias = "a")] c: u8, #[serde(default = "count")] id: u64 }
     Unread { a: u8, #[serde(skip_deserializing)] b: u8 }
+    WritesMore { b: u8, #[serde(skip_deserializing)] c: u8 }
     Lossy { a: u8, #[serde(skip_serializing_if = "is_small")] b: u8 }
 }
 
@@ -98,5 +99,6 @@ async fn loss_shows_below_an_alias_beside_a_random_default_and_in_a_field_that_i
     assert_eq!(lost::<Around, AliasAround>(json!({"inner": two()})).await, "`inner.a`");
     assert_eq!(lost::<Two, Random>(two()).await, "`b`");
     assert_eq!(lost::<Two, Unread>(two()).await, "`b`");
+    assert_eq!(lost::<OnlyB, WritesMore>(json!({"b": 2})).await, "");
     assert_eq!(lost::<Vec<Two>, Vec<Lossy>>(json!([{"b": 0}, {"b": 4}])).await, "`*.b`");
 }
