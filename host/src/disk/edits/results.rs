@@ -30,7 +30,8 @@ pub(super) struct Owner {
     pub(super) boot: String,
     /// The checkpoint on which this build first started.
     pub(super) since: Index,
-    /// What it has taken from the build before, until a checkpoint covers that.
+    /// The results of the previous build. This build takes them again at each start, until a
+    /// checkpoint has them.
     pub(super) inherited: Option<Results>,
 }
 
