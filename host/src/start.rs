@@ -249,7 +249,11 @@ pub(crate) fn start(
         let snapshots = snapshots.clone();
         let started =
             workers::checkpoints(stores, has_databases, snapshots, reader, shared, deadline);
-        writer = Some(started.map_err(thread_failed)?);
+        let started = started.map_err(thread_failed)?;
+        writer = Some(match config.disk.clone().filter(|_| inbox.is_lockstep()) {
+            Some(disk) => lockstep::delay_checkpoints(started, disk, runtime.clone()),
+            None => started,
+        });
     }
     let inspectors: Vec<_> = slots.iter().map(|slot| slot.core.inspector()).collect();
     let network = env.transport.clone().zip(snapshots.clone()).map(|(transport, snapshots)| {

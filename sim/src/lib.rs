@@ -77,6 +77,8 @@ mod mistakes;
 mod moves;
 mod node;
 mod oracle;
+#[cfg(feature = "cli")]
+mod pairs;
 mod registers;
 #[cfg(feature = "cli")]
 mod replacements;
@@ -124,6 +126,7 @@ pub use {
     links::run_links,
     mistakes::run_mistakes,
     moves::{MovesReport, run_groups, run_moves},
+    pairs::run_pairs,
     replacements::run_replacements,
     slow_disks::run_slow_disks,
     volumes::run_volumes,

@@ -8,7 +8,7 @@
 //! 5. With ample space, the checkpoints have the same indexes as on a disk of unknown size.
 //! 6. When space returns, writes resume without a restart, and every node catches up.
 
-mod writer;
+pub(crate) mod writer;
 
 use std::time::Duration;
 
@@ -25,6 +25,9 @@ use crate::whole_nodes::ledger::Program;
 use crate::whole_nodes::{Cluster, PATIENCE};
 
 const SEGMENT_BYTES: u64 = 32 << 10;
+
+/// What the frames of a record may take, beside its headers.
+const RECORD_BYTES_MAX: usize = 13 << 10;
 
 /// The fixed part of the manual's rule for the size of a volume.
 const BASE_BYTES: u64 = 25 * SEGMENT_BYTES / 2;
@@ -131,23 +134,35 @@ fn run(
     })
 }
 
-/// Returns the size of each volume.
-fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
+/// Scales the settings of a cluster down to the volumes.
+pub(crate) fn scale_down(cluster: &mut Cluster<'_>) {
     (cluster.has_databases, cluster.is_idle) = (false, true);
     cluster.raft.append_bytes_max /= 512;
     cluster.limits.changes_bytes_max /= 512;
-    let Cluster { host, rng, .. } = cluster;
+    let Cluster { host, rng, ids, .. } = cluster;
     (host.log.segment_bytes, host.log.pinned_bytes_max) = (SEGMENT_BYTES, 64 * SEGMENT_BYTES);
+    // The largest batch is no setting. What all nodes have in flight must fit into one record.
+    host.bytes_in_flight_max = RECORD_BYTES_MAX / ids.len();
     host.checkpoint.log_bytes = 4 * SEGMENT_BYTES;
     host.checkpoint_log_bytes_max = 32 * SEGMENT_BYTES;
     // A large state leaves out the timed checkpoints.
     host.checkpoint.interval = Duration::from_secs(if rng.bool() { 1 << 20 } else { 8 });
     host.snapshots.free_bytes_min = SEGMENT_BYTES;
     host.retain = Retain { bytes: 4 * SEGMENT_BYTES, age: Duration::ZERO };
+}
+
+/// Returns the size of a volume by the manual's rule, with `factor` times the state.
+pub(crate) fn volume_bytes(cluster: &Cluster<'_>, factor: u64, state_bytes: u64) -> u64 {
+    BASE_BYTES + u64::from(cluster.host.groups) * GROUP_BYTES + factor * state_bytes
+}
+
+/// Returns the size of each volume.
+fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
+    scale_down(cluster);
     // The rule of earlier releases allowed five times the state.
-    let factor = if rng.bool() { 8 } else { 5 };
-    let groups = u64::from(host.groups);
-    let mut volume = BASE_BYTES + groups * GROUP_BYTES + factor * state_bytes;
+    let factor = if cluster.rng.bool() { 8 } else { 5 };
+    let mut volume = volume_bytes(cluster, factor, state_bytes);
+    let Cluster { host, rng, .. } = cluster;
     match case {
         Case::StuckPeer | Case::SlowPeer | Case::StuckBackup if rng.bool() => {
             host.trim_on_low_space = false;
@@ -185,7 +200,7 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
                 disturbed.push(peer);
             }
             writer.cluster.start(peer, Program::Usual).await?;
-            writer.avoided = Some(peer);
+            writer.avoided = vec![peer];
             writer.overwrite(2 * volume).await?;
         }
         Case::StuckBackup => {
@@ -242,7 +257,7 @@ async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId]) -> Checked {
     writer.check().await?;
     // A node measures its disk once a second, and has just given back the file of its snapshot.
     writer.cluster.run_for(2000).await?;
-    writer.avoided = None;
+    writer.avoided.clear();
     writer.overwrite_with_power_cuts(BASE_BYTES).await?;
     writer.check().await?;
     let mut disks = writer.cluster.disks.iter();
@@ -253,7 +268,7 @@ async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId]) -> Checked {
 }
 
 /// Lets another program take all but `left` bytes of the free space.
-fn fill(disk: &SimDisk, left: u64) {
+pub(crate) fn fill(disk: &SimDisk, left: u64) {
     let bytes = disk.free_bytes().expect("it is a volume").saturating_sub(left) / 4096 * 4096;
     let file = disk.open(OTHER_FILE, OpenMode::Create).expect("the disk works");
     let stored = file.write_at(0, &vec![0; bytes as usize]).and_then(|()| file.sync());

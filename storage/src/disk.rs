@@ -122,6 +122,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
         None
     }
 
+    /// Like [`simulated_flush_time`](Self::simulated_flush_time), for a whole checkpoint.
+    fn simulated_checkpoint_time(&self) -> Option<Duration> {
+        None
+    }
+
     /// Waits before the caller repeats a failed read. The default returns at once, which suits a
     /// simulated disk.
     fn pause(&self, duration: Duration) {

@@ -4,20 +4,26 @@
 //! seed. All its work then happens on the runtime's thread, in an order that only the seed decides:
 //! rounds, jobs, flushes, checkpoints, log reads, snapshots, and the shutdown.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_replicator::{Durability, Env};
 use quorate_storage::{Disk, Group, Health, Log, LogError, LogFeed, LogQueue, Record, Seq};
 use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::time::{Instant, sleep};
 
 use crate::HostConfig;
+use crate::threads::workers::{CheckpointWork, Worker};
 
 /// How long a flush takes, unless the disk says otherwise. A crash in this time loses the writes.
 const FLUSH_TIME: Duration = Duration::from_millis(1);
 
 /// How long writes that do not fit wait for their next attempt.
 const FULL_RETRY: Duration = Duration::from_millis(100);
+
+/// How often a slow checkpoint asks its disk whether it is done.
+const CHECKPOINT_POLL: Duration = Duration::from_millis(100);
 
 /// Returns the seed of the node, if it can run in lockstep.
 ///
@@ -125,4 +131,59 @@ impl SteppedLog {
         }
         Ok(durable)
     }
+}
+
+/// The checkpoint worker of a node in lockstep, and the jobs that wait for a slow disk.
+struct SlowCheckpoints {
+    worker: Worker<CheckpointWork>,
+    jobs: VecDeque<CheckpointWork>,
+    disk: Arc<dyn Disk>,
+}
+
+/// Makes the checkpoints of `worker` take the time that `disk` simulates for them.
+pub(crate) fn delay_checkpoints(
+    worker: Worker<CheckpointWork>,
+    disk: Arc<dyn Disk>,
+    runtime: Handle,
+) -> Worker<CheckpointWork> {
+    let shared = Arc::new(Mutex::new(SlowCheckpoints { worker, jobs: VecDeque::new(), disk }));
+    Worker::Inline(Box::new(move |job| {
+        let mut slow = lock(&shared);
+        if slow.jobs.is_empty() {
+            if slow.time_of(&job).is_zero() {
+                return slow.worker.submit(job);
+            }
+            runtime.spawn(SlowCheckpoints::work(Arc::downgrade(&shared)));
+        }
+        slow.jobs.push_back(job);
+    }))
+}
+
+impl SlowCheckpoints {
+    fn time_of(&self, job: &CheckpointWork) -> Duration {
+        let writes = matches!(job, CheckpointWork::Store(..) | CheckpointWork::Install(..));
+        self.disk.simulated_checkpoint_time().filter(|_| writes).unwrap_or_default()
+    }
+
+    /// Runs the jobs in order, until none is left or the node has closed.
+    async fn work(shared: Weak<Mutex<Self>>) {
+        let mut began = Instant::now();
+        loop {
+            sleep(CHECKPOINT_POLL).await;
+            let Some(shared) = shared.upgrade() else { return };
+            let mut slow = lock(&shared);
+            while slow.jobs.front().is_some_and(|job| slow.time_of(job) <= began.elapsed()) {
+                let job = slow.jobs.pop_front().expect("it was just seen");
+                slow.worker.submit(job);
+                began = Instant::now();
+            }
+            if slow.jobs.is_empty() {
+                return;
+            }
+        }
+    }
+}
+
+fn lock(shared: &Mutex<SlowCheckpoints>) -> MutexGuard<'_, SlowCheckpoints> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -17,12 +17,14 @@ const KEY_BYTES: u64 = 128;
 /// A refusal that lasts this long counts as final.
 const LASTING: Duration = Duration::from_secs(20);
 
-pub(super) struct Writer<'a, 'b> {
-    pub(super) cluster: &'a mut Cluster<'b>,
-    /// A node that lags, and gets no calls.
-    pub(super) avoided: Option<NodeId>,
+pub(crate) struct Writer<'a, 'b> {
+    pub(crate) cluster: &'a mut Cluster<'b>,
+    /// The nodes that get no calls.
+    pub(crate) avoided: Vec<NodeId>,
+    /// How long a call waits for its answer.
+    pub(crate) within: Duration,
     /// The indexes of the first node's checkpoints in the first group.
-    pub(super) checkpoints: Vec<u64>,
+    pub(crate) checkpoints: Vec<u64>,
     value_bytes: usize,
     /// The byte that fills the value of each key, or `None` for a deleted key.
     values: BTreeMap<u32, Option<u8>>,
@@ -31,7 +33,7 @@ pub(super) struct Writer<'a, 'b> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
+pub(crate) enum Outcome {
     Accepted,
     DiskFull,
     /// Any other error, such as a timeout during an election.
@@ -39,11 +41,23 @@ enum Outcome {
 }
 
 impl<'a, 'b> Writer<'a, 'b> {
-    pub(super) fn new(cluster: &'a mut Cluster<'b>, has_small_values: bool) -> Self {
+    pub(crate) fn new(cluster: &'a mut Cluster<'b>, has_small_values: bool) -> Self {
+        let fits = |bytes: &usize| bytes + KEY_BYTES as usize <= cluster.host.bytes_in_flight_max;
+        let sizes = Vec::from_iter([1000, 2100, 3000, 4200].into_iter().filter(fits));
         let value_bytes =
-            if has_small_values { 400 } else { [1000, 2100, 3000, 4200][cluster.rng.usize(..4)] };
-        let (values, unknown) = Default::default();
-        Self { cluster, avoided: None, checkpoints: Vec::new(), value_bytes, values, unknown }
+            if has_small_values { 400 } else { sizes[cluster.rng.usize(..sizes.len())] };
+        let (avoided, checkpoints, values, unknown) = Default::default();
+        let within = Duration::from_secs(5);
+        Self { cluster, avoided, within, checkpoints, value_bytes, values, unknown }
+    }
+
+    /// Returns how many keys have been written, which is also the next new key.
+    pub(crate) fn keys(&self) -> u32 {
+        self.values.len() as u32
+    }
+
+    pub(crate) const fn value_bytes(&self) -> u64 {
+        self.value_bytes as u64
     }
 
     fn group(&self, key: u32) -> GroupId {
@@ -57,12 +71,12 @@ impl<'a, 'b> Writer<'a, 'b> {
 
     fn any_node(&mut self) -> NodeId {
         let ids =
-            Vec::from_iter(self.cluster.running.keys().filter(|id| Some(**id) != self.avoided));
+            Vec::from_iter(self.cluster.running.keys().filter(|id| !self.avoided.contains(id)));
         *ids[self.cluster.rng.usize(..ids.len())]
     }
 
-    async fn attempt(&mut self, key: u32, value: Option<u8>) -> Outcome {
-        let (id, name, within) = (self.any_node(), Self::name(key), Duration::from_secs(5));
+    pub(crate) async fn attempt(&mut self, key: u32, value: Option<u8>) -> Outcome {
+        let (id, name, within) = (self.any_node(), Self::name(key), self.within);
         let (kv, namespace) = self.cluster.kv(id, self.group(key));
         let written = match value.map(|byte| vec![byte; self.value_bytes]) {
             Some(value) => {
@@ -85,7 +99,7 @@ impl<'a, 'b> Writer<'a, 'b> {
     }
 
     /// Repeats a write until it is accepted. Returns `false` if that takes `patience`.
-    async fn insist(&mut self, key: u32, value: Option<u8>, patience: Duration) -> bool {
+    pub(crate) async fn insist(&mut self, key: u32, value: Option<u8>, patience: Duration) -> bool {
         let end = Instant::now() + patience;
         while Instant::now() < end {
             if self.attempt(key, value).await == Outcome::Accepted {
@@ -114,7 +128,7 @@ impl<'a, 'b> Writer<'a, 'b> {
         Ok(())
     }
 
-    fn disks(&self) -> String {
+    pub(crate) fn disks(&self) -> String {
         let nodes = self.cluster.running.iter().map(|(id, node)| {
             let (health, metrics) = (node.backend.health(), node.backend.admin().metrics());
             let space = metrics.space;
@@ -125,7 +139,7 @@ impl<'a, 'b> Writer<'a, 'b> {
     }
 
     /// Adds keys until the state has about `bytes`, and stores them in a checkpoint.
-    pub(super) async fn load(&mut self, bytes: u64) -> Checked {
+    pub(crate) async fn load(&mut self, bytes: u64) -> Checked {
         for key in 0..bytes / (self.value_bytes as u64 + KEY_BYTES) {
             self.put(key as u32).await?;
         }
@@ -136,7 +150,7 @@ impl<'a, 'b> Writer<'a, 'b> {
         Ok(())
     }
 
-    fn any_key(&mut self) -> u32 {
+    pub(crate) fn any_key(&mut self) -> u32 {
         loop {
             let key = self.cluster.rng.u32(..self.values.len() as u32);
             if self.values[&key].is_some() {
@@ -152,7 +166,7 @@ impl<'a, 'b> Writer<'a, 'b> {
     }
 
     /// Overwrites keys with `bytes` of log.
-    pub(super) async fn overwrite(&mut self, bytes: u64) -> Checked {
+    pub(crate) async fn overwrite(&mut self, bytes: u64) -> Checked {
         for _ in 0..bytes / self.log_bytes_of_write() {
             let key = self.any_key();
             self.put(key).await?;
@@ -160,7 +174,7 @@ impl<'a, 'b> Writer<'a, 'b> {
         Ok(())
     }
 
-    pub(super) async fn overwrite_with_power_cuts(&mut self, bytes: u64) -> Checked {
+    pub(crate) async fn overwrite_with_power_cuts(&mut self, bytes: u64) -> Checked {
         let first = self.cluster.rng.u64(..bytes);
         self.overwrite(first).await?;
         let id = self.cluster.any_running();
@@ -170,7 +184,7 @@ impl<'a, 'b> Writer<'a, 'b> {
     }
 
     /// Like [`overwrite`](Self::overwrite), but gives up at a lasting refusal.
-    pub(super) async fn try_to_overwrite(&mut self, bytes: u64) {
+    pub(crate) async fn try_to_overwrite(&mut self, bytes: u64) {
         for _ in 0..bytes / self.log_bytes_of_write() {
             let key = self.any_key();
             if !self.insist(key, Some(1), LASTING).await {
@@ -180,9 +194,9 @@ impl<'a, 'b> Writer<'a, 'b> {
     }
 
     /// Writes new or existing keys until the refusal lasts, which must come within `bytes_max`.
-    pub(super) async fn write_until_refused(&mut self, bytes_max: u64, adds: bool) -> Checked {
+    pub(crate) async fn write_until_refused(&mut self, bytes_max: u64, adds: bool) -> Checked {
         for _ in 0..=bytes_max / self.value_bytes as u64 {
-            let key = if adds { self.values.len() as u32 } else { self.any_key() };
+            let key = if adds { self.keys() } else { self.any_key() };
             if !self.insist(key, Some(0), LASTING).await {
                 self.cluster.log(&format!("the cluster refuses writes{}", self.disks()));
                 return Ok(());
@@ -191,7 +205,7 @@ impl<'a, 'b> Writer<'a, 'b> {
         violation(format!("the nodes take more than fits{}", self.disks()))
     }
 
-    pub(super) async fn delete_half(&mut self) -> Checked {
+    pub(crate) async fn delete_half(&mut self) -> Checked {
         let mut keys = Vec::from_iter(self.values.keys().copied());
         keys.sort_by_key(|key| Self::name(*key));
         for key in &keys[..keys.len() / 2] {
@@ -203,7 +217,7 @@ impl<'a, 'b> Writer<'a, 'b> {
     }
 
     /// Checks that each node has the acknowledged values.
-    pub(super) async fn check(&self) -> Checked {
+    pub(crate) async fn check(&self) -> Checked {
         for id in self.cluster.running.keys() {
             let mut fresh = BTreeSet::new();
             for (key, expected) in self.values.iter().filter(|it| !self.unknown.contains(it.0)) {

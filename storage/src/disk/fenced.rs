@@ -93,6 +93,10 @@ impl Disk for Fenced {
         self.disk.simulated_flush_time()
     }
 
+    fn simulated_checkpoint_time(&self) -> Option<Duration> {
+        self.disk.simulated_checkpoint_time()
+    }
+
     fn pause(&self, duration: Duration) {
         self.disk.pause(duration);
     }

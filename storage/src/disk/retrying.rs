@@ -129,6 +129,10 @@ impl Disk for Retrying {
         self.0.simulated_flush_time()
     }
 
+    fn simulated_checkpoint_time(&self) -> Option<Duration> {
+        self.0.simulated_checkpoint_time()
+    }
+
     fn pause(&self, duration: Duration) {
         self.0.pause(duration);
     }

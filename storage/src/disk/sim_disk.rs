@@ -87,6 +87,7 @@ struct Sim {
     /// How many writes have failed for lack of space.
     times_full: u64,
     flush_time: Option<Duration>,
+    checkpoint_time: Option<Duration>,
     /// The reads that fail, counted from the next one.
     outage: Range<u64>,
     bad_ranges: Vec<(String, Range<u64>)>,
@@ -170,6 +171,7 @@ impl SimDisk {
             volume: None,
             times_full: 0,
             flush_time: None,
+            checkpoint_time: None,
             bad_ranges: Vec::new(),
             outage: 0..0,
         };
@@ -227,6 +229,7 @@ impl SimDisk {
             volume: sim.volume,
             times_full: sim.times_full,
             flush_time: sim.flush_time,
+            checkpoint_time: sim.checkpoint_time,
             bad_ranges: Vec::new(),
             outage: 0..0,
         };
@@ -255,6 +258,11 @@ impl SimDisk {
     /// Sets how long each flush of the log takes for a node in paused time, also the running one.
     pub fn set_flush_time(&self, time: Duration) {
         self.sim().flush_time = Some(time);
+    }
+
+    /// Like [`set_flush_time`](Self::set_flush_time), for each checkpoint. `None` takes no time.
+    pub fn set_checkpoint_time(&self, time: Option<Duration>) {
+        self.sim().checkpoint_time = time;
     }
 
     /// Returns how many writes have failed for lack of space.
@@ -569,6 +577,10 @@ impl Disk for SimDisk {
 
     fn simulated_flush_time(&self) -> Option<Duration> {
         self.sim().flush_time
+    }
+
+    fn simulated_checkpoint_time(&self) -> Option<Duration> {
+        self.sim().checkpoint_time
     }
 
     fn create_dir_all(&self, dir: &str) -> io::Result<()> {

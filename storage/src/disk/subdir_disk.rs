@@ -62,6 +62,10 @@ impl Disk for SubdirDisk {
         self.disk.simulated_flush_time()
     }
 
+    fn simulated_checkpoint_time(&self) -> Option<Duration> {
+        self.disk.simulated_checkpoint_time()
+    }
+
     fn pause(&self, duration: Duration) {
         self.disk.pause(duration);
     }

@@ -24,6 +24,7 @@ pub(crate) enum Trouble {
     SlowLinks,
     SlowDisks,
     SmallVolumes,
+    Pairs,
     LaggingHandlers,
 }
 
@@ -44,13 +45,19 @@ impl Kind {
             all.extend([Trouble::Mistakes, Trouble::Damage, Trouble::SmallVolumes].map(with));
             all.push(with(Trouble::LaggingHandlers));
             if driver != DriverName::Local {
-                all.extend([Trouble::SlowLinks, Trouble::SlowDisks].map(with));
+                all.extend([Trouble::SlowLinks, Trouble::SlowDisks, Trouble::Pairs].map(with));
             }
             if driver == DriverName::Quorum {
                 all.extend(plain.with_each_scenario());
             }
         }
         all
+    }
+
+    /// Returns whether the simulator can run this combination of arguments.
+    pub(crate) fn is_supported(self) -> bool {
+        Self::all().contains(&Self { scenario: None, ..self })
+            && (self.scenario.is_none() || self.driver == DriverName::Quorum)
     }
 
     pub(crate) fn with_each_scenario(self) -> impl Iterator<Item = Self> {
@@ -77,6 +84,7 @@ impl fmt::Display for Kind {
             Some(Trouble::SlowLinks) => " --links",
             Some(Trouble::SlowDisks) => " --slow-disks",
             Some(Trouble::SmallVolumes) => " --volumes",
+            Some(Trouble::Pairs) => " --pairs",
             Some(Trouble::LaggingHandlers) => " --frames",
         })?;
         if self.workload != Workload::Keys {
@@ -98,6 +106,22 @@ mod tests {
         for kind in Kind::all() {
             let command = format!("quorate-sim {kind} --seed 7 --trace");
             assert_eq!(Arguments::try_parse_from(command.split(' ')).unwrap().kind(), kind);
+            assert!(kind.is_supported(), "{kind}");
+        }
+    }
+
+    #[test]
+    fn other_combinations_are_unsupported() {
+        for arguments in [
+            "--driver local --slow-disks",
+            "--driver local --pairs",
+            "--driver moves --damage",
+            "--driver quorum --workload forming",
+            "--driver raft --scenario changes",
+        ] {
+            let command = format!("quorate-sim {arguments}");
+            let kind = Arguments::try_parse_from(command.split(' ')).unwrap().kind();
+            assert!(!kind.is_supported(), "{arguments}");
         }
     }
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{ArgGroup, Parser};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_sim::{Scenario, Violation, Workload};
 
@@ -35,6 +35,8 @@ const FRESH_SEEDS: u64 = 1_000_000_000_000;
 /// Simulates nodes, clients and disks deterministically, with injected faults.
 #[derive(Debug, Parser)]
 #[command(version)]
+#[command(group = ArgGroup::new("trouble")
+    .conflicts_with_all(["workload", "scenario", "each_scenario", "search"]))]
 struct Arguments {
     /// The driver to simulate.
     #[arg(long, value_enum, default_value_t = DriverName::Local)]
@@ -43,27 +45,25 @@ struct Arguments {
     #[arg(long, value_parser = workload, default_value = "keys")]
     workload: Workload,
     /// Run whole nodes whose application panics, or differs on one node
-    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
+    #[arg(long, group = "trouble")]
     mistakes: bool,
     /// Run whole nodes whose files get damaged
-    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
-    #[arg(conflicts_with_all = ["mistakes", "search"])]
+    #[arg(long, group = "trouble")]
     damage: bool,
     /// Run whole nodes with large writes on slow links
-    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
-    #[arg(conflicts_with_all = ["mistakes", "damage", "search"])]
+    #[arg(long, group = "trouble")]
     links: bool,
     /// Run whole nodes on volumes of a fixed size
-    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
-    #[arg(conflicts_with_all = ["mistakes", "damage", "links", "search"])]
+    #[arg(long, group = "trouble")]
     volumes: bool,
     /// Run whole nodes whose disks are slow or hang, and pause them
-    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
-    #[arg(conflicts_with_all = ["mistakes", "damage", "links", "volumes", "search"])]
+    #[arg(long, group = "trouble")]
     slow_disks: bool,
+    /// Run whole nodes that have two troubles at once
+    #[arg(long, group = "trouble")]
+    pairs: bool,
     /// Run whole nodes with `Stateless`, whose handlers lag
-    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario", "slow_disks"])]
-    #[arg(conflicts_with_all = ["mistakes", "damage", "links", "volumes", "search"])]
+    #[arg(long, group = "trouble")]
     frames: bool,
     /// The scenario to run; by default each seed picks one. Quorum driver only.
     #[arg(long, value_parser = scenario)]
@@ -79,7 +79,7 @@ struct Arguments {
     from: Option<u64>,
     /// Run all drivers, scenarios and workloads in turn for this time, such as `1h` or `90s`.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    #[arg(conflicts_with_all = ["driver", "workload", "mistakes", "scenario", "each_scenario"])]
+    #[arg(conflicts_with_all = ["driver", "workload", "scenario", "each_scenario"])]
     #[arg(conflicts_with_all = ["seeds", "seed", "trace", "planted"])]
     search: Option<Duration>,
     /// Run only this seed.
@@ -118,6 +118,7 @@ impl Arguments {
             (self.links, Trouble::SlowLinks),
             (self.volumes, Trouble::SmallVolumes),
             (self.slow_disks, Trouble::SlowDisks),
+            (self.pairs, Trouble::Pairs),
             (self.frames, Trouble::LaggingHandlers),
         ];
         let trouble = flags.into_iter().find_map(|(is_set, trouble)| is_set.then_some(trouble));
@@ -187,16 +188,14 @@ fn main() -> ExitCode {
     }
     let range = (arguments.from.unwrap_or(0), arguments.seeds);
     let (from, seeds) = arguments.seed.map_or(range, |seed| (seed, 1));
-    if arguments.driver != DriverName::Quorum
-        && (arguments.each_scenario || arguments.scenario.is_some())
-    {
-        eprintln!("`--scenario` and `--each-scenario` require `--driver quorum`");
-        return ExitCode::FAILURE;
-    }
     let kinds = match arguments.each_scenario {
         true => arguments.kind().with_each_scenario().collect(),
         false => vec![arguments.kind()],
     };
+    if let Some(kind) = kinds.iter().find(|kind| !kind.is_supported()) {
+        eprintln!("the simulator does not support `{kind}`; sim/README.md lists what it can run");
+        return ExitCode::FAILURE;
+    }
     let all = seeds * kinds.len() as u64;
     let bar = ProgressBar::new(all);
     let style = ProgressStyle::with_template("{bar:32} {pos}/{len} seeds, {msg}, {eta} left");

@@ -3,7 +3,7 @@
 use quorate_sim::{
     Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
     Subject, Violation, run_cluster_with, run_damage, run_frames, run_groups, run_links,
-    run_mistakes, run_replacements, run_slow_disks, run_volumes, run_with,
+    run_mistakes, run_pairs, run_replacements, run_slow_disks, run_volumes, run_with,
 };
 
 use crate::driver_name::DriverName;
@@ -50,6 +50,7 @@ impl Total {
                 Trouble::SlowLinks => run_links,
                 Trouble::SlowDisks => run_slow_disks,
                 Trouble::SmallVolumes => run_volumes,
+                Trouble::Pairs => run_pairs,
                 Trouble::LaggingHandlers => run_frames,
             };
             return run(driver, seed, &mut print_line).map(Self::WholeNodes);
