@@ -222,7 +222,14 @@ fn start_member_change(
         is_reachable: &|id| id == core.id() || peers.had_contact_within(id, timeout, now),
         has_wrong_directory: &|node| peers.has_wrong_directory(node),
     };
-    let Plan { goal, action } = planner.plan(change)?;
+    let Plan { goal, action } = planner.plan(change).map_err(|refusal| {
+        // Followers do not hear each other, so a new leader does not know yet who is up.
+        let with_all_up = Planner { is_reachable: &|_| true, ..planner };
+        match core.is_new_leader() && with_all_up.plan(change).is_ok() {
+            true => AdminError::NotLeader { leader: None },
+            false => refusal,
+        }
+    })?;
     match action {
         Action::Wait => {}
         Action::Propose(change) => {

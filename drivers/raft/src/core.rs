@@ -94,6 +94,8 @@ pub(crate) struct Core {
     read_requests: u64,
     /// The index at which this node was removed from the group, once known.
     removed_at: Option<Index>,
+    /// For how many ticks this node has been leading.
+    led_ticks: usize,
     /// For how many ticks this leader has been handing over.
     transfer_ticks: usize,
     /// Whether the host has lost its state, and waits for a snapshot.
@@ -220,6 +222,7 @@ impl Core {
             read_requests: 0,
             removed_at: None,
             flow: progress::Flow::default(),
+            led_ticks: 0,
             transfer_ticks: 0,
             is_state_lost: false,
             postponed_ticks: 0,

@@ -74,6 +74,21 @@ fn sleeping_leader_reports_only_unreachable_peers_as_silent() {
     assert_eq!(peers, ["n2 matched=1", "n3 matched=1 has not responded for an election timeout"]);
 }
 
+#[test]
+fn new_leader_waits_for_a_voter_before_it_calls_it_unreachable() {
+    let mut group = Group::default();
+    ["group 3", "cut n1 n2", "elect n1"].into_iter().for_each(|line| group.command(line));
+    let mut is_refused = |ticks| {
+        for _ in 0..ticks {
+            ["tick n1 1", "stabilize-quietly"].into_iter().for_each(|line| group.command(line));
+        }
+        group.take_events();
+        group.command("remove n1 n1");
+        group.take_events().concat().contains("start n2 first")
+    };
+    assert_eq!([0, 20].map(&mut is_refused), [false, true]);
+}
+
 /// Runs the commands, and returns the file with their actual output.
 fn run(file: &str) -> String {
     let mut group = Group::default();

@@ -24,6 +24,7 @@ impl Core {
         self.request_snapshot();
         self.lead_for_successor();
         self.election_timer.tick(self.writes.is_vote_durable(), &mut self.raw.raft);
+        self.led_ticks = if self.is_leader() { self.led_ticks + 1 } else { 0 };
         if self.is_leader() {
             self.tick_as_leader();
         } else if self.may_campaign() {
@@ -35,6 +36,11 @@ impl Core {
         }
         self.update_election_timer();
         self.writes.write_commit_lazily(self.committed().min(self.store().last()), out);
+    }
+
+    /// Returns whether a follower that is up may not have answered this leader yet.
+    pub(crate) fn is_new_leader(&self) -> bool {
+        self.led_ticks < self.timing().election_ticks
     }
 
     /// `raft` aborts a transfer after one election timeout, so this begins it again while the
