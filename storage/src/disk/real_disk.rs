@@ -193,7 +193,8 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self) -> Option<u64> {
         let found = rustix::fs::statvfs(&self.root).ok()?;
-        Some(found.f_bavail.saturating_mul(found.f_frsize))
+        // A file system without a limit, such as ramfs, reports no blocks at all.
+        (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn Debug + Send + Sync>> {
