@@ -57,6 +57,13 @@ pub struct Created {
     pub continues: Option<bool>,
 }
 
+/// A state that a node has fixed, and the backups that the location had before.
+struct Begun {
+    ids: Vec<BackupId>,
+    previous: Option<BackupInfo>,
+    source: Box<dyn BackupSource>,
+}
+
 impl Repository {
     /// Backs up a running node: an embedded one, or the one that a client is connected to.
     ///
@@ -70,26 +77,47 @@ impl Repository {
         node: &dyn Replicator,
         options: &BackupOptions,
     ) -> Result<Created, BackupError> {
+        // The node may take long to begin, and others pause for a lease. A backup that yields to
+        // others looks for them first.
+        let begun = match options.unless_running {
+            true => None,
+            false => Some(self.begin(node, options, self.list().await?).await?),
+        };
         let mut lease = Lease::acquire(self, BACKUP).await?;
-        let created = self.create(node, options, &mut lease).await;
+        let created = self.create(node, options, begun, &mut lease).await;
         lease.release().await;
         created
+    }
+
+    /// Waits until the node has fixed the state that follows the backups `ids`.
+    async fn begin(
+        &self,
+        node: &dyn Replicator,
+        options: &BackupOptions,
+        ids: Vec<BackupId>,
+    ) -> Result<Begun, BackupError> {
+        let previous = self.newest_intact(&ids).await?;
+        let groups = previous.iter().flat_map(|previous| &previous.head.groups);
+        let positions = groups.map(|group| group.position).collect();
+        let request = BackupRequest { consistency: options.consistency, previous: positions };
+        let source = node.admin().backup(request, options.within).await?;
+        Ok(Begun { ids, previous, source })
     }
 
     async fn create(
         &self,
         node: &dyn Replicator,
         options: &BackupOptions,
+        begun: Option<Begun>,
         lease: &mut Lease<'_>,
     ) -> Result<Created, BackupError> {
         wait_for_others(lease, options).await?;
         let ids = self.list().await?;
-        let previous = self.newest_intact(&ids).await?;
+        let Begun { ids, previous, mut source } = match begun.filter(|it| it.ids == ids) {
+            Some(begun) => begun,
+            None => self.begin(node, options, ids).await?,
+        };
         let stored = if options.full { HashMap::new() } else { chunks::list(&self.store).await? };
-        let groups = previous.iter().flat_map(|previous| &previous.head.groups);
-        let positions = groups.map(|group| group.position).collect();
-        let request = BackupRequest { consistency: options.consistency, previous: positions };
-        let mut source = node.admin().backup(request, options.within).await?;
         let (owner, mut manifest) = (Owner::of_source(&*source), Manifest::new(&*source));
         if let Some(previous) = &previous {
             owner.check(&self.store, previous)?;
