@@ -58,7 +58,8 @@ type Handler = Arc<dyn Fn(Request, Connection) -> BoxFuture<'static, Response> +
 /// [rights](quorate::Node::authorizer).
 ///
 /// Until its node has caught up, the port answers 503, except at `/health`, `/healthz`, `/livez`,
-/// `/readyz` and `/version`. Once the node is removed, it closes all connections.
+/// `/readyz` and `/version`, and below `/livez` and `/readyz`. Once the node is removed, it closes
+/// all connections.
 #[derive(Debug)]
 pub struct Port {
     listener: Listener,
@@ -228,7 +229,7 @@ async fn speak(
                 Either::Left(ready((StatusCode::BAD_REQUEST, USE_TLS).into_response()))
             }
             _ if client.0.accepted.acceptor.life.stage().admits(true)
-                || PROBES.contains(&request.uri().path()) =>
+                || is_probe(request.uri().path()) =>
             {
                 Either::Right(handler(request.map(Body::new), client.clone()))
             }
@@ -271,6 +272,11 @@ async fn speak(
         ended = &mut connection => return ended.map_err(io::Error::other),
     }
     connection.await.map_err(io::Error::other)
+}
+
+fn is_probe(path: &str) -> bool {
+    let is_below = |probe| path.strip_prefix(probe).is_some_and(|it| it.starts_with('/'));
+    PROBES.contains(&path) || ["/livez", "/readyz"].into_iter().any(is_below)
 }
 
 /// Any request may write, so it waits until the node has caught up.
