@@ -45,16 +45,19 @@ pub(crate) fn in_process(
     stock: Option<&Command>,
     run: impl FnOnce() -> Result<Exit, Failure>,
 ) -> ExitCode {
-    // The command of `lock run` would inherit the limit, and a client needs few files.
+    // The command of `lock run` would inherit the limit, which breaks users of `select`.
     let runs_command =
         matches!(stock, Some(Command::Lock(_) | Command::Lease(_) | Command::Elect(_)));
-    if !runs_command || global.connect.is_none() {
+    if !runs_command {
         raise_open_file_limit();
     }
-    let log = stderr::log_layer(
-        global.verbose,
-        matches!(stock, Some(Command::Serve(_) | Command::EtcdGateway(_))),
-    );
+    let serves = matches!(stock, Some(Command::Serve(_) | Command::EtcdGateway(_)));
+    let holds_resources =
+        matches!(stock, Some(Command::Dev(_) | Command::EtcdImport(_) | Command::Events(_)));
+    if serves || runs_command || holds_resources {
+        stderr::write_in_background();
+    }
+    let log = stderr::log_layer(global.verbose, serves);
     let subscriber = tracing_subscriber::registry().with(log);
     #[cfg(feature = "opentelemetry")]
     let exporter = crate::process::otlp::Exporter::from_env();
@@ -62,10 +65,13 @@ pub(crate) fn in_process(
     let subscriber = subscriber.with(exporter.as_ref().map(crate::process::otlp::Exporter::layer));
     // The application may have its own subscriber.
     let _ = subscriber.try_init();
-    match signals::survive_file_size_limit().map_err(Failure::service).and_then(|()| run()) {
-        Ok(exit) => exit.into(),
-        Err(failure) => report(&failure),
-    }
+    let code =
+        match signals::survive_file_size_limit().map_err(Failure::service).and_then(|()| run()) {
+            Ok(exit) => exit.into(),
+            Err(failure) => report(&failure),
+        };
+    stderr::flush();
+    code
 }
 
 /// Prints the message of a failure, and returns its exit code.

@@ -21,7 +21,6 @@ use crate::nodes::cluster_status::status_hint;
 use crate::nodes::target::{Target, TargetSpec};
 use crate::nodes::within::Within;
 use crate::process::signals::{Signals, Stop};
-use crate::terminal::stderr::BackgroundWriter;
 
 /// Maximum time for the command and its children to exit gracefully.
 const GRACE_MAX: Duration = Duration::from_secs(10);
@@ -49,9 +48,6 @@ impl LockClient<'_> {
         acquires: bool,
         work: impl AsyncFnOnce(&LockClient<'_>) -> Result<Exit, Stop>,
     ) -> Result<Exit, Failure> {
-        // A blocked message must not delay a renewal, or the end of a command that lost its lock.
-        let _writer =
-            acquires.then(BackgroundWriter::start).transpose().map_err(Failure::service)?;
         let target = if acquires { spec.open().await? } else { spec.open_existing().await? };
         let result = match Locks::new(target.kv().clone()) {
             Ok(locks) => {

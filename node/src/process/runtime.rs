@@ -74,7 +74,10 @@ fn start(builder: &mut Builder) -> Result<Runtime, Failure> {
 }
 
 fn no_thread() -> Failure {
-    Failure::service("a thread could not be started; raise the limit on processes (`ulimit -u`)")
+    Failure::service(
+        "a thread could not be started; raise the limit on processes (`ulimit -u`, `TasksMax` of \
+         systemd, or that of the container)",
+    )
 }
 
 /// Unlike a single worker, this scheduler runs tasks in the order in which they were woken. All

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::exit::{Exit, Failure};
 use crate::nodes::target::Target;
+use crate::terminal::stderr;
 
 /// The named signals that terminate a process and can be handled.
 ///
@@ -118,6 +119,7 @@ impl Caught {
 
     /// Terminates the process by this signal, or else with the code that shells report for it.
     pub(crate) fn terminate(self) -> ! {
+        stderr::flush();
         // The kernel discards unhandled signals for the first process of a container.
         if !getpid().is_init() {
             let _ = signal_hook::low_level::emulate_default_handler(self.0);

@@ -39,6 +39,9 @@ use crate::terminal::stderr::eprint_dated;
 /// How often to poll for changes that have no event, such as the reason why the node waits.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The deadline of a whole shutdown. The shipped deployment files allow 90 s.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(85);
+
 /// How often to check the expiry of the TLS certificates.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
@@ -234,6 +237,10 @@ async fn serve(
         }
         why = shutdown.next() => Err(Failure::service(format!(
             "stopped immediately because of {why}; no accepted frame is lost"
+        ))),
+        () = tokio::time::sleep(CLOSE_TIMEOUT) => Err(Failure::service(format!(
+            "stopped without closing after {CLOSE_TIMEOUT:?}; no accepted frame is lost; check \
+             whether the disk or a task hangs"
         ))),
     }
 }

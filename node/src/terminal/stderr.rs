@@ -2,11 +2,11 @@
 
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write};
-use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
-use std::time::SystemTime;
+use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::thread;
+use std::time::{Duration, SystemTime};
 
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, FormatFields, Writer};
 use tracing_subscriber::{EnvFilter, Layer, Registry};
@@ -15,11 +15,13 @@ use crate::program;
 use crate::terminal::escape::{one_line, printable};
 use crate::terminal::progress;
 
-/// Messages that may wait for a [`BackgroundWriter`]. Further ones are dropped.
+/// Messages that may wait for the background thread. Further ones are dropped.
 const QUEUED_MAX: usize = 4096;
 
-/// The queue of the [`BackgroundWriter`], while one exists.
-static QUEUE: Mutex<Option<SyncSender<Vec<u8>>>> = Mutex::new(None);
+/// How long an ending process waits until its messages are written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+static BACKGROUND: Mutex<Option<Background>> = Mutex::new(None);
 
 /// Returns the layer that logs, by default warnings only. A long-running process adds timestamps,
 /// as [`eprint_dated`] does.
@@ -66,7 +68,6 @@ pub(crate) fn eprint_line(line: &str) {
     let line = program::rename_in_advice(line.trim_end_matches('\n'));
     let line = without_keys(&line);
     let line = printable(&line).replace('\n', "\n  ") + "\n";
-    // A closed standard error is no reason to stop.
     let _ = Messages.write_all(line.as_bytes());
 }
 
@@ -90,53 +91,106 @@ pub(crate) fn eprint_dated(line: &str) {
     }
 }
 
-/// A thread that writes all messages, so that a full pipe or a paused terminal blocks no other.
-///
-/// Dropping it waits until the queued messages are written.
-#[derive(Debug)]
-pub(crate) struct BackgroundWriter(Option<JoinHandle<()>>);
+/// A thread that writes all messages.
+struct Background {
+    queue: NonBlocking,
+    worker: WorkerGuard,
+    /// The number of dropped lines that a message has reported.
+    reported: usize,
+}
 
-impl BackgroundWriter {
-    pub(crate) fn start() -> io::Result<Self> {
-        let (sender, messages) = mpsc::sync_channel::<Vec<u8>>(QUEUED_MAX);
-        let thread = thread::Builder::new().name("quorate-stderr".into()).spawn(|| {
-            for message in messages {
-                // A closed standard error is no reason to stop.
-                let _ = io::stderr().write_all(&message);
-            }
-        })?;
-        *queue() = Some(sender);
-        Ok(Self(Some(thread)))
+impl Background {
+    fn write(&mut self, message: &[u8]) -> io::Result<usize> {
+        self.report_dropped()?;
+        self.queue.write(message)
+    }
+
+    fn report_dropped(&mut self) -> io::Result<()> {
+        let counter = self.queue.error_counter();
+        let dropped = counter.dropped_lines();
+        if dropped > self.reported {
+            let count = dropped - self.reported;
+            let notice = format!("{count} lines were dropped, because the log was not read\n");
+            self.queue.write_all(notice.as_bytes())?;
+            // A notice that is dropped itself does not count.
+            self.reported += if counter.dropped_lines() == dropped { count } else { 1 };
+        }
+        Ok(())
     }
 }
 
-impl Drop for BackgroundWriter {
-    fn drop(&mut self) {
-        *queue() = None;
-        // A panic of the thread only loses messages.
-        let _ = self.0.take().map(JoinHandle::join);
-    }
+/// Leaves all further messages to a thread, so that a full pipe or a paused terminal blocks nothing
+/// else. Call [`flush`] before the process ends.
+pub(crate) fn write_in_background() {
+    let builder = NonBlockingBuilder::default().buffered_lines_limit(QUEUED_MAX);
+    let (queue, worker) = builder.thread_name("quorate-stderr").finish(Direct);
+    *background() = Some(Background { queue, worker, reported: 0 });
 }
 
-fn queue() -> MutexGuard<'static, Option<SyncSender<Vec<u8>>>> {
+/// Waits a moment for the background thread to write its messages, and ends it.
+pub(crate) fn flush() {
+    let Some(Background { worker, .. }) = background().take() else { return };
+    let (flushing, flushed) = mpsc::channel::<()>();
+    // The guard prints a message if it gives up, which can block, too.
+    let _ = thread::Builder::new().spawn(move || drop((worker, flushing)));
+    let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
+}
+
+fn background() -> MutexGuard<'static, Option<Background>> {
     // Every update is a single step, so poisoning is harmless.
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+    BACKGROUND.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Standard error, or the queue of the [`BackgroundWriter`]. Each write is one message.
+/// Standard error, or the queue of the background thread. Each write is one message.
 struct Messages;
 
 impl Write for Messages {
     fn write(&mut self, message: &[u8]) -> io::Result<usize> {
-        if let Some(queue) = &*queue() {
-            // Waiting for a full queue would block the caller after all.
-            let _ = queue.try_send(message.to_vec());
-            return Ok(message.len());
-        }
-        progress::hide_while(|| io::stderr().write_all(message)).map(|()| message.len())
+        let queued = background().as_mut().map(|it| it.write(message));
+        queued.unwrap_or_else(|| Direct.write(message))
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Standard error, above the progress. A closed one is no reason to stop.
+struct Direct;
+
+impl Write for Direct {
+    fn write(&mut self, message: &[u8]) -> io::Result<usize> {
+        let _ = progress::hide_while(|| io::stderr().write_all(message));
+        Ok(message.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader};
+
+    use super::*;
+
+    #[test]
+    fn reader_that_returns_learns_how_many_lines_were_dropped() {
+        let (reader, writer) = io::pipe().unwrap();
+        let (queue, worker) = NonBlockingBuilder::default().buffered_lines_limit(4).finish(writer);
+        let mut background = Background { queue, worker, reported: 0 };
+        // Each line is longer than the pipe.
+        let (line, sent) = ("x".repeat(1 << 20) + "\n", 20);
+        (0..sent).for_each(|_| drop(background.write(line.as_bytes())));
+        let mut counted = 0;
+        for line in BufReader::new(reader).lines().map(Result::unwrap) {
+            counted += line.split_once(" lines were dropped").map_or(1, |it| it.0.parse().unwrap());
+            if counted >= sent {
+                break;
+            }
+            background.report_dropped().unwrap();
+        }
+        assert_eq!(counted, sent);
     }
 }

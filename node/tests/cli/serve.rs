@@ -1,12 +1,17 @@
 //! `quorate serve`: startup, log lines, signals and graceful shutdown.
 
+use std::cell::RefCell;
+use std::io::Write as _;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use quorate::tls::{Authority, CertificateInfo, Validity};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::process::{Cluster, Process, through};
+use crate::common::wait::wait_until;
 
 /// The process that leads, and the others.
 fn led(mut nodes: Vec<(u64, Process)>) -> ((u64, Process), Vec<(u64, Process)>) {
@@ -43,6 +48,20 @@ fn terminated_leader_hands_over_and_rejoins() {
     back.signal(Signal::INT);
     let (code, log) = back.end();
     assert_eq!(code, 0, "{log}");
+}
+
+#[test]
+fn node_serves_and_ends_although_nobody_reads_its_log() {
+    let cluster = Cluster::new(1, "local");
+    let (mut log, _unread) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write(b"\n").is_ok() {}
+    log.set_nonblocking(false).unwrap();
+    let node = RefCell::new(cluster.serve_command(1).stderr(OwnedFd::from(log)).spawn().unwrap());
+    cluster.ok(&["kv", "put", "a/b", "key", "value"]);
+    kill_process(Pid::from_child(&node.borrow()), Signal::TERM).unwrap();
+    wait_until(|| node.borrow_mut().try_wait().unwrap().is_some());
+    assert!(node.into_inner().wait().unwrap().success());
 }
 
 #[test]
