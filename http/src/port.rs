@@ -346,3 +346,18 @@ impl Connection {
         self.0.accepted.acceptor.closing()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_checks_are_probes_too() {
+        for path in ["/livez", "/livez/serializable_read", "/readyz/linearizable_read"] {
+            assert!(is_probe(path), "{path}");
+        }
+        for path in ["/livezz", "/version/put", "/v3/kv/put"] {
+            assert!(!is_probe(path), "{path}");
+        }
+    }
+}

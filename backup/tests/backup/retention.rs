@@ -41,6 +41,15 @@ async fn prune_keeps_the_chunks_that_a_kept_backup_shares() {
 }
 
 #[tokio::test]
+async fn backup_takes_no_lease_until_the_node_has_begun() {
+    let harness = Harness::new();
+    let node = Node::open(harness.config("node")).await.unwrap();
+    node.close().await.unwrap();
+    harness.backup(&node).await.unwrap_err();
+    assert!(!harness.path("store/running").exists());
+}
+
+#[tokio::test]
 async fn backup_and_prune_exclude_each_other_until_a_lease_expires() {
     let harness = Harness::new();
     let node = Node::open(harness.config("n1")).await.unwrap();
@@ -59,9 +68,9 @@ async fn backup_and_prune_exclude_each_other_until_a_lease_expires() {
 
     File::create(harness.path("store/running/prune-1")).unwrap();
     let mut impatient = options();
-    impatient.within = Duration::ZERO;
+    (impatient.within, impatient.consistency) = (Duration::ZERO, quorate::Consistency::Local);
     let refused = harness.repository.backup(node.replicator().as_ref(), &impatient).await;
-    assert!(matches!(refused, Err(BackupError::Busy { .. })));
+    assert!(matches!(refused, Err(BackupError::Busy { .. })), "{refused:?}");
     node.close().await.unwrap();
 }
 
