@@ -112,6 +112,7 @@ pub struct CheckpointStore {
     freed_bytes: AtomicU64,
     measured: Mutex<Measured>,
     may_rewrite: AtomicBool,
+    needs_reserve: AtomicBool,
     pins: Pins,
     /// Whether a pin or the end of a process may have kept the last write from freeing the pages
     /// that it replaced.
@@ -171,6 +172,7 @@ impl CheckpointStore {
             freed_bytes: AtomicU64::new(u64::MAX / 2),
             measured: Mutex::default(),
             may_rewrite: AtomicBool::new(false),
+            needs_reserve: AtomicBool::new(false),
             pins: Pins::default(),
             has_held_pages: AtomicBool::new(current.latest.is_some()),
             stages: Arc::default(),
@@ -245,6 +247,7 @@ impl CheckpointStore {
             Some(database) => database,
             None => self.create()?,
         };
+        self.check_reserve(&changes)?;
         let [(_, machine_pairs), (_, host_pairs)] = &changes;
 
         let mut resized = Resized::default();
@@ -296,8 +299,10 @@ impl CheckpointStore {
         let sums = self.current().database.as_ref().map(|it| it.sums()).unwrap_or_default();
         let open =
             || open_checkpoint(&*self.disk, &self.paths.file, self.mode, self.cache_bytes, &sums);
-        // A clean close releases the disk space that the failed write used.
-        match open().map(drop).and_then(|()| open()) {
+        // This releases the disk space that the failed write used.
+        let trim =
+            |it: Current| it.database.and_then(Arc::into_inner).map(Database::trim_and_close);
+        match open().map(trim).and_then(|_| open()) {
             Ok(opened) => {
                 *self.current() = opened;
                 Ok(())

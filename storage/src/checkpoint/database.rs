@@ -1,4 +1,4 @@
-//! A redb database that can be closed even if its file is corrupt.
+//! A redb database that closes without touching its file.
 
 use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,19 +10,24 @@ use crate::disk::Fence;
 /// A smaller file is read so quickly that another commit is not worth its flushes.
 const SETTLE_BYTES_MIN: usize = 16 << 20;
 
-/// redb commits when it closes a database, and panics if it reads a corrupt page on the way.
+/// redb commits when it closes a database. That takes four flushes, and panics at a corrupt page.
+/// Each of our commits stores all that the next open needs, so a fence stops that last one.
 #[derive(Debug)]
 pub(super) struct Database {
     redb: Option<redb::Database>,
     sums: PageSums,
-    /// Keeps that commit from reading a file that is open only for reading. Its pages may be
-    /// unchecked, or a writer may have reused them.
     fence: Option<Fence>,
 }
 
 impl Database {
-    pub(super) const fn new(redb: redb::Database, sums: PageSums, fence: Option<Fence>) -> Self {
-        Self { redb: Some(redb), sums, fence }
+    pub(super) const fn new(redb: redb::Database, sums: PageSums, fence: Fence) -> Self {
+        Self { redb: Some(redb), sums, fence: Some(fence) }
+    }
+
+    /// Closes the file with a last commit, which gives back the free pages at its end.
+    pub(super) fn trim_and_close(mut self) {
+        let _fence = self.fence.take();
+        drop(self);
     }
 
     pub(super) fn sums(&self) -> PageSums {
@@ -67,7 +72,7 @@ impl DerefMut for Database {
 impl Drop for Database {
     fn drop(&mut self) {
         self.fence = None;
-        // That commit holds no data. The next use of the corrupt page reports it.
+        // The next use of a corrupt page reports it.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(self.redb.take())));
     }
 }

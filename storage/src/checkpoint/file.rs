@@ -80,9 +80,10 @@ pub(super) fn create_database(
     cache_bytes: usize,
 ) -> Result<Database, redb::Error> {
     let sums = PageSums::default();
-    let database = builder(cache_bytes).create_with_backend(FileBackend::new(sums.guard(file)))?;
+    let (file, fence) = Fence::around(sums.guard(file));
+    let database = builder(cache_bytes).create_with_backend(FileBackend::new(file))?;
     create_tables(&database)?;
-    Ok(Database::new(database, sums, None))
+    Ok(Database::new(database, sums, fence))
 }
 
 /// Like [`open_checkpoint`], but checks all pages first if the file is opened for writing.
@@ -126,7 +127,7 @@ pub(super) fn check_file(
         }
     });
     match catch_corruption(path, || Ok(builder.create_with_backend(overlay)))? {
-        Ok(empty) => drop(Database::new(empty, sums.clone(), Some(fence))),
+        Ok(empty) => drop(Database::new(empty, sums.clone(), fence)),
         Err(redb::DatabaseError::RepairAborted) => {}
         Err(error) => return Err(redb_error(error.into(), path)),
     }
@@ -165,16 +166,13 @@ pub(super) fn open_database(
         CheckpointMode::Create => OpenMode::Write,
         CheckpointMode::ReadOnly => OpenMode::Read,
     };
-    let file = sums.guard(open_file(disk, path, open_mode)?);
-    let (opened, fence) = match mode {
-        CheckpointMode::Create => {
-            (builder(cache_bytes).create_with_backend(FileBackend::new(file)), None)
-        }
+    let (file, fence) = Fence::around(sums.guard(open_file(disk, path, open_mode)?));
+    let opened = match mode {
+        CheckpointMode::Create => builder(cache_bytes).create_with_backend(FileBackend::new(file)),
         CheckpointMode::ReadOnly => {
-            let (file, fence) = Fence::around(file);
             let overlay =
                 OverlayBackend::new(file).map_err(CheckpointError::io(format!("open {path}")))?;
-            (builder(cache_bytes).create_with_backend(overlay), Some(fence))
+            builder(cache_bytes).create_with_backend(overlay)
         }
     };
     opened

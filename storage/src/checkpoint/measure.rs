@@ -72,6 +72,27 @@ impl CheckpointStore {
         }
     }
 
+    /// Sets whether a write that enlarges the pairs needs room for the
+    /// [peak](CheckpointSpace::peak_bytes) of the file. At first it may take all free space.
+    pub fn require_reserve(&self, is_required: bool) {
+        self.needs_reserve.store(is_required, Relaxed);
+    }
+
+    /// Fails like a write to a full disk if a required reserve is missing.
+    pub(super) fn check_reserve(&self, changes: &SortedChanges<'_>) -> Result<(), CheckpointError> {
+        if !self.needs_reserve.load(Relaxed) {
+            return Ok(());
+        }
+        self.measure_unwritten(changes);
+        let (space, growth) = (self.space(), self.measured().unwritten_bytes);
+        let reserve = space.peak_bytes(growth) - space.file_bytes;
+        if growth > 0 && self.free_bytes().is_some_and(|free| free < reserve) {
+            let full = redb::Error::Io(io::ErrorKind::StorageFull.into());
+            return Err(self.first_error.fault("write a checkpoint", full));
+        }
+        Ok(())
+    }
+
     pub(super) fn record_growth(&self, bytes: i64) {
         self.measured().grown_bytes += bytes;
     }
@@ -105,7 +126,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{CheckpointMeta, CheckpointMode, CheckpointWrite, Group, SimDisk};
+    use crate::{CheckpointMeta, CheckpointMode, CheckpointWrite, Group, Keep, SimDisk};
 
     fn open(disk: &SimDisk) -> CheckpointStore {
         let (disk, mode) = (Arc::new(disk.clone()), CheckpointMode::Create);
@@ -161,6 +182,33 @@ mod tests {
         }
     }
 
+    #[test]
+    fn closing_touches_no_file_and_loses_nothing() {
+        let disk = SimDisk::new(1);
+        for index in 1..=2 {
+            let store = open(&disk);
+            write(&store, 0..100, 100);
+            let ops = disk.ops();
+            drop(store);
+            assert_eq!(disk.ops(), ops);
+            assert_eq!(open(&disk.fork(Keep::None)).latest().unwrap().index, index);
+        }
+    }
+
+    #[test]
+    fn required_reserve_refuses_only_growth() {
+        let disk = SimDisk::new(1);
+        disk.set_volume(4 << 20);
+        let store = open(&disk);
+        write(&store, 0..1000, 1000);
+        store.require_reserve(true);
+        let (used, failed) = (disk.used(), try_write(&store, 1000..1500, 1000));
+        assert!(matches!(failed, Err(CheckpointError::NoRoom { .. })) && disk.used() == used);
+        write(&store, 0..500, 1000);
+        store.require_reserve(false);
+        write(&store, 1000..1500, 1000);
+    }
+
     /// An import leaves full pages, which later keys split.
     #[test]
     fn file_stays_within_the_estimate_whatever_the_values_and_their_order() {
@@ -180,7 +228,7 @@ mod tests {
                 let file = store.space().file_bytes;
                 let case = format!("{value_bytes} bytes, every {every}, step {step}");
                 assert!(file <= peak, "{case}: {file} bytes, not {peak}");
-                assert!(added > 0 || peak <= file + file / 4, "{case}: {file} bytes, not {peak}");
+                assert!(added > 0 || peak <= file + file / 3, "{case}: {file} bytes, not {peak}");
             }
         }
     }

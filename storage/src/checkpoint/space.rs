@@ -27,7 +27,7 @@ impl CheckpointSpace {
     pub fn peak_bytes(&self, growth: u64) -> u64 {
         let tree = self.next_tree_bytes(growth);
         // redb takes some new pages although it has free ones.
-        self.file_bytes.max(tree.saturating_mul(2).saturating_add(tree / 3))
+        self.file_bytes.max(tree.saturating_mul(2).saturating_add(tree / 2))
     }
 
     /// Like [`peak_bytes`](Self::peak_bytes), while a pin on an older checkpoint keeps the file

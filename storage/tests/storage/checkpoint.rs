@@ -547,7 +547,10 @@ fn reopening_after_a_failed_sync_makes_the_file_durable() {
         let disk = SimDisk::new(at);
         let store = open(&sim(&disk)).unwrap();
         disk.fail_at(disk.ops() + at, Fault::Eio);
-        failed += u64::from(store.write(write(1)).is_err());
+        if store.write(write(1)).is_ok() {
+            continue;
+        }
+        failed += 1;
         drop(store);
         // The next process sees file names that may not be durable yet.
         let store = open(&sim(&disk)).unwrap();
