@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::{Add, AddAssign};
 use std::time::{Duration, Instant, SystemTime};
 
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 /// Milliseconds of service since genesis: the only time that a state machine sees.
@@ -74,6 +75,12 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
         SystemTime::now()
     }
 
+    /// Returns for how long the machine has been suspended since the origin, as far as
+    /// [`now`](Self::now) omits that time. The default is zero.
+    fn suspended(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Whether this clock shows the time of the async runtime in which the node is opened.
     ///
     /// A test can pause that time. If this returns true, the node uses the runtime's timers, and
@@ -85,12 +92,15 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 
 /// The system's monotonic clock, counted from the creation of this value.
 #[derive(Clone, Copy, Debug)]
-pub struct MonotonicClock(Instant);
+pub struct MonotonicClock {
+    began: Instant,
+    uptime_at_begin: Duration,
+}
 
 impl MonotonicClock {
     /// Creates a clock that starts at zero.
     pub fn new() -> Self {
-        Self(Instant::now())
+        Self { began: Instant::now(), uptime_at_begin: uptime() }
     }
 }
 
@@ -102,6 +112,19 @@ impl Default for MonotonicClock {
 
 impl Clock for MonotonicClock {
     fn now(&self) -> Duration {
-        self.0.elapsed()
+        self.began.elapsed()
     }
+
+    fn suspended(&self) -> Duration {
+        uptime().saturating_sub(self.uptime_at_begin).saturating_sub(self.now())
+    }
+}
+
+/// Returns a time that goes on while the machine is suspended.
+fn uptime() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::Monotonic;
+    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
 }

@@ -27,6 +27,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long to wait for an answer before issuing another request. Some engines drop requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Two clocks differ by less than this, unless the machine was suspended.
+const SUSPENSION_MIN: Duration = Duration::from_millis(100);
+
 /// Maximum number of outstanding requests. Answers to older ones are ignored.
 const IN_FLIGHT_MAX: usize = 32;
 
@@ -43,6 +46,9 @@ pub(crate) struct Reads {
     last_id: u64,
     /// When the newest served request was issued.
     fresh_at: Option<Now>,
+    /// For how long the machine has been suspended in all, and when the last time was noticed.
+    suspended: Duration,
+    resumed_at: Option<Now>,
     count: usize,
     /// A lower bound on all deadlines, recomputed only when reached.
     earliest: Option<Now>,
@@ -77,7 +83,16 @@ impl Reads {
     /// Returns whether the local state is known to contain every write acknowledged at least
     /// `bound` before `now`.
     pub(crate) fn is_fresh(&self, now: Now, bound: Duration) -> bool {
-        self.fresh_at.is_some_and(|at| now.saturating_sub(at) <= bound)
+        let fresh_at = self.fresh_at.filter(|at| Some(*at) >= self.resumed_at);
+        fresh_at.is_some_and(|at| now.saturating_sub(at) <= bound)
+    }
+
+    /// Takes the total time of suspension, which `now` omits. If that has grown, the age of every
+    /// earlier request is unknown.
+    pub(crate) fn set_suspended(&mut self, now: Now, total: Duration) {
+        if total > self.suspended + SUSPENSION_MIN {
+            (self.suspended, self.resumed_at) = (total, Some(now));
+        }
     }
 
     /// Starts a read index request if one is due, and returns its id.

@@ -150,6 +150,12 @@ impl<C: Responders> HostCore<C> {
         checked.map_err(|refusal| AdminError::Refused { reason: refusal.to_string() })
     }
 
+    /// Reports [`Clock::suspended`](quorate_replicator::Clock::suspended). Call this before each
+    /// bounded read.
+    pub fn set_suspended(&mut self, now: Now, total: std::time::Duration) {
+        self.reads.set_suspended(now, total);
+    }
+
     /// Requests a read barrier.
     pub fn read(
         &mut self,

@@ -1,11 +1,12 @@
 //! Log time counts quiet periods across restarts, and validators bound the dates of batches.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::testing::{Cluster, TokioClock};
-use quorate::{CalendarTime, Clock, NodeId};
+use quorate::{CalendarTime, Clock, Consistency, NodeId, ShardKey};
 use quorate_engine::batch_date;
 use tokio::time::{Instant, sleep};
 
@@ -86,6 +87,42 @@ impl Clock for Dated {
     fn follows_runtime(&self) -> bool {
         true
     }
+}
+
+/// Paused time on a machine that was suspended for this many seconds.
+#[derive(Debug)]
+struct Suspended(TokioClock, Arc<AtomicU64>);
+
+impl Clock for Suspended {
+    fn now(&self) -> Duration {
+        self.0.now()
+    }
+
+    fn suspended(&self) -> Duration {
+        Duration::from_secs(self.1.load(Ordering::SeqCst))
+    }
+
+    fn follows_runtime(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bounded_read_counts_the_time_of_a_suspend() {
+    let seconds = Arc::new(AtomicU64::new(0));
+    let shared = Arc::clone(&seconds);
+    let clock = move |_| Arc::new(Suspended(TokioClock::new(), Arc::clone(&shared))) as _;
+    let cluster = start(Cluster::builder("raft", 3).clock(clock)).await;
+    let (backend, shard) = (cluster.node(FIRST).backend(), ShardKey::new("a", "b").unwrap());
+    let read = || backend.read_barrier(&shard, Consistency::Bounded(MINUTE), 5 * SECOND);
+    read().await.unwrap();
+    cluster.partition(&[FIRST]);
+    read().await.unwrap();
+    seconds.store(3600, Ordering::SeqCst);
+    assert!(read().await.is_err(), "the state may be an hour old");
+    cluster.heal();
+    sleep(10 * SECOND).await;
+    read().await.unwrap();
 }
 
 fn hour(number: u64) -> SystemTime {
