@@ -23,8 +23,8 @@ pub(crate) struct Administration {
     /// The member list that the engine reported last.
     members: MemberList,
     step_down: StepDown,
-    pub(crate) is_disk_stalled: bool,
-    pub(crate) leads_while_full: bool,
+    /// Whether this node should not lead.
+    pub(crate) is_unfit: bool,
 }
 
 /// An action that an admin request requires.
@@ -45,8 +45,7 @@ impl Administration {
             requests: AdminRequests::new(seed),
             members: MemberList::default(),
             step_down: StepDown::default(),
-            is_disk_stalled: false,
-            leads_while_full: false,
+            is_unfit: false,
         }
     }
 

@@ -561,8 +561,7 @@ impl<C: Responders> HostCore<C> {
     fn report(&mut self, now: Now, effects: &mut Effects<C>) {
         let is_new = self.status.refresh(now, self.engine.get(), &mut effects.events);
         self.clock.pause_if_down(self.status.proposer().is_some(), self.engine.get(), now);
-        let lacks_room = self.admission.is_storage_full() && !self.admin.leads_while_full;
-        if (lacks_room || self.admin.is_disk_stalled)
+        if self.admin.is_unfit
             && self.status.leads_others()
             && let Some(step_down) = self.admin.step_down(now, is_new)
         {

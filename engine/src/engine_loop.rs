@@ -148,6 +148,11 @@ impl EngineLoop {
         self.engine.forwarded_by(batch, node);
     }
 
+    /// Returns whether [`Engine::request_snapshot`] succeeds.
+    pub(crate) fn request_snapshot(&mut self) -> bool {
+        self.engine.request_snapshot().is_ok()
+    }
+
     /// See [`Engine::postpone_snapshot`].
     pub(crate) fn postpone_snapshot(&mut self) {
         self.engine.postpone_snapshot();

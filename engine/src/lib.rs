@@ -96,6 +96,7 @@ pub use state::checkpoint_position;
 pub use state::other_outcomes::OtherOutcomes;
 pub use state::results::{Past, Results};
 pub use state::sessions::SessionLimits;
+pub use status::LAG_MAX;
 pub use stores::{GroupStores, Stores, StoresConfig};
 pub use subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 #[doc(hidden)]

@@ -14,7 +14,7 @@ use crate::state::GroupState;
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How many batches a follower may lag under load, and still count as keeping up.
-const LAG_MAX: u64 = 16;
+pub const LAG_MAX: u64 = 16;
 
 #[derive(Debug)]
 pub(crate) struct Status {

@@ -31,6 +31,7 @@ mod calls;
 mod config;
 mod disk;
 mod driver;
+mod fitness;
 mod hosted;
 mod offline;
 mod peers;

@@ -1,6 +1,5 @@
 //! Messages and snapshots between this node and its peers.
 
-pub(crate) mod disk_speed;
 pub(crate) mod network;
 pub(crate) mod overflow;
 pub(crate) mod snapshots;

@@ -32,8 +32,8 @@ use quorate_storage::LogError;
 use crate::disk::edits::Edits;
 use crate::disk::files::{Files, LogSide};
 use crate::disk::notes::Notes;
-use crate::disk::room::{Room, Shortages};
-use crate::peers::disk_speed::DiskSpeed;
+use crate::disk::room::Room;
+use crate::fitness::Fitness;
 use crate::peers::network::Network;
 use crate::rounds::added_groups::AddedGroups;
 use crate::rounds::evidence::EvidenceLog;
@@ -92,14 +92,7 @@ pub(crate) struct Rounds {
     pub(crate) schedule: Schedule,
     /// Writes that the log has not accepted yet.
     pub(crate) backlog: Backlog,
-    pub(crate) shortages: Shortages,
-    /// Whether the node or its quorum lacks disk space, and whether it still leads, as last
-    /// reported to the cores.
-    pub(crate) full: bool,
-    pub(crate) leads_while_full: bool,
-    pub(crate) disk_speed: DiskSpeed,
-    /// Whether the disk is slow, as last published.
-    pub(crate) is_disk_slow: bool,
+    pub(crate) fitness: Fitness,
     /// The groups that this node should not lead, as last reported to the cores.
     pub(crate) unfit_to_lead: BTreeSet<usize>,
     pub(crate) links: SharedLinks,
@@ -135,7 +128,7 @@ impl Rounds {
     fn run(&mut self, commands: &mut Vec<Command>) -> Round {
         let now = self.clock.now();
         self.check_freeze(now);
-        self.disk_speed.begin_round(now);
+        self.fitness.begin_round(now);
         for command in commands.drain(..) {
             self.handle(now, command);
         }
@@ -145,14 +138,14 @@ impl Rounds {
             self.retry_fetches(now);
         }
         self.check_disk_space(now);
+        if self.fitness.is_due() {
+            self.check_fitness();
+        }
         if !self.held.is_empty() {
             let Self { groups, schedule, shared, .. } = self;
             self.held.advance(now, Groups { slots: groups, schedule, shared });
         }
         self.check_peers(now);
-        if self.disk_speed.is_due() {
-            self.check_disk_speed();
-        }
         self.schedule.wake_expired(now);
         let mut answers = 0;
         // A group that needs another turn gets it in the next round, after new commands.
@@ -196,21 +189,21 @@ impl Rounds {
             reports,
             jobs,
             fetch,
-            self.disk_speed.wake_at(self.is_disk_slow),
-            self.room.as_ref().and_then(|room| room.wake_at(self.full)),
+            self.fitness.wake_at(),
+            self.room.as_ref().and_then(|room| room.wake_at(self.fitness.is_full())),
         ]
         .into_iter()
         .flatten()
         .min();
         let wake = match &self.runtime_time {
             Some(time) => {
-                time.wake_at(wake, self.full);
+                time.wake_at(wake, self.fitness.is_full());
                 None
             }
             None => wake.map(|at| at.saturating_sub(now)),
         };
         // Real time passes for a real disk, also while a test has paused the clock.
-        if self.full || !self.backlog.is_empty() {
+        if self.fitness.is_full() || !self.backlog.is_empty() {
             return Some(wake.map_or(BACKLOG_POLL_INTERVAL, |it| it.min(BACKLOG_POLL_INTERVAL)));
         }
         wake
@@ -273,7 +266,7 @@ impl Rounds {
     fn fail_all(&mut self, cause: &str) {
         // The log has failed, and pending writes would raise the same error at every turn.
         self.backlog = Backlog::new(self.groups.len());
-        self.disk_speed.forget_writes();
+        self.fitness.flushes.forget_writes();
         self.schedule.wake_all();
         for slot in &mut self.groups {
             slot.core.fail(cause, &mut slot.effects);

@@ -26,10 +26,10 @@ use crate::disk::edits::{Edits, replayed};
 use crate::disk::files::{self, Files, Purpose};
 use crate::disk::founding::Founding;
 use crate::disk::notes::Notes;
-use crate::disk::room::{Room, Shortages};
+use crate::disk::room::Room;
 use crate::driver::ConfiguredDriver;
+use crate::fitness::Fitness;
 use crate::offline::siblings::machines;
-use crate::peers::disk_speed::DiskSpeed;
 use crate::peers::network::Network;
 use crate::peers::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
 use crate::rounds::Rounds;
@@ -273,8 +273,7 @@ pub(crate) fn start(
         node: env.node,
         backlog: Backlog::new(slots.len()),
         schedule: Schedule::new(slots.len()),
-        disk_speed: DiskSpeed::new(config.log.stall_timeout, slots.len(), now),
-        is_disk_slow: false,
+        fitness: Fitness::new(env.node, config.log.stall_timeout, slots.len(), now),
         groups: slots,
         added_groups: AddedGroups::new(config.groups),
         shared: Arc::clone(&shared),
@@ -296,9 +295,6 @@ pub(crate) fn start(
         peer_reports: PeerReports::default(),
         has_new_members: false,
         leaders: config.leaders_together.then(|| Leaders::new(env.node)),
-        shortages: Shortages::default(),
-        full: false,
-        leads_while_full: true,
         links: SharedLinks::default(),
         unfit_to_lead: BTreeSet::new(),
         room,

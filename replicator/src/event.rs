@@ -37,9 +37,9 @@ pub enum Event {
         /// The index of the last batch in the checkpoint.
         index: u64,
     },
-    /// The disk became full, or has free space again.
+    /// The node has run out of disk space, or has room again.
     Storage {
-        /// Whether proposals are refused because the disk is full.
+        /// Whether the node is [out of space](crate::Health::StorageFull).
         full: bool,
     },
     /// A fatal fault stopped the group on this node. Fix the cause, then restart the node.

@@ -413,7 +413,8 @@ impl Node {
         let full = self.log.health() == Health::Full || !self.backlog.is_empty();
         if full != self.full {
             self.full = full;
-            self.core.storage_full(full, &mut self.effects);
+            self.core.set_storage_full(full);
+            self.core.set_unfit(full);
             if full && self.reclaims {
                 self.core.reclaim_log();
             }

@@ -179,12 +179,16 @@ pub trait Engine: fmt::Debug + Send {
         Membership::default()
     }
 
-    /// Gets a snapshot from a peer, because this node has lost its state, but not its log.
+    /// Gets a snapshot from a peer, and no further log until then.
     ///
-    /// The host calls this directly after opening the engine at the checkpoint that the state had
-    /// reached. It discards all batches until the engine delivers an install, and reports none of
-    /// them as applied. The snapshot may have the index of that checkpoint. Until then, the engine
-    /// must not propose, and must keep its votes and acknowledged entries.
+    /// If this node has lost its state, the host calls this directly after opening the engine at
+    /// the checkpoint that the state had reached. It discards all batches until the engine delivers
+    /// an install, and reports none of them as applied. The snapshot may have the index of that
+    /// checkpoint. The host also calls this on a running follower whose disk has no room for the
+    /// log that it lacks. [`Input::Waiting`] follows that call, and both may be repeated.
+    ///
+    /// Until the install, the engine must not propose, and must keep its votes and acknowledged
+    /// entries.
     ///
     /// # Errors
     ///

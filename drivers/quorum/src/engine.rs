@@ -113,6 +113,9 @@ impl Engine for QuorumEngine {
             Input::Waiting => {
                 self.consensus.on_frames_waiting(view);
                 self.wakeup.wake_all(view, out);
+                if view.is_state_lost {
+                    self.catch_up.schedule_request(view, out);
+                }
             }
             Input::Clock(log_time) => self.consensus.set_clock(log_time, now),
             Input::Checked { ticket, verdict } => {

@@ -91,11 +91,10 @@ impl RaftConfig {
                 self.batches_in_flight
             ));
         }
-        if self.inflight_bytes < 1 << 20 {
+        if self.inflight_bytes < self.append_bytes_max {
             return Err(format!(
-                "inflight_bytes = {} is less than {}, the size of one full message",
-                self.inflight_bytes,
-                1 << 20
+                "inflight_bytes = {} is less than append_bytes_max = {}",
+                self.inflight_bytes, self.append_bytes_max
             ));
         }
         if !(1 << 10..=APPEND_BYTES_MAX).contains(&self.append_bytes_max) {

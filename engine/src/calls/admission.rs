@@ -30,10 +30,6 @@ impl Admission {
         Self { config, is_storage_full: false, allows_essential: false }
     }
 
-    pub(crate) const fn is_storage_full(&self) -> bool {
-        self.is_storage_full
-    }
-
     /// Records whether the disk is too full for more frames. Returns whether that has changed.
     pub(crate) const fn set_storage_full(&mut self, is_full: bool) -> bool {
         std::mem::replace(&mut self.is_storage_full, is_full) != is_full

@@ -295,6 +295,13 @@ impl Compaction {
         }
     }
 
+    /// Makes a checkpoint due if deletes have freed an eighth of the state since the stored one.
+    pub(crate) fn renew_if_shrunk(&mut self, applied: Index) {
+        if self.state_bytes() < self.stored_state_bytes / 8 * 7 {
+            self.hurry(Urgency::Now, applied);
+        }
+    }
+
     /// Brings the next checkpoint forward. Returns whether that has made it due.
     pub(crate) fn hurry(&mut self, urgency: Urgency, applied: Index) -> bool {
         if self.running.is_some() || applied <= self.stored {

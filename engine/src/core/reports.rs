@@ -86,6 +86,10 @@ impl<C: Responders> HostCore<C> {
             }
             match input {
                 Input::SnapshotStaged { index, .. } => self.log.staged(index),
+                // The receiver may have room for a newer one.
+                Input::SnapshotSent { arrived: false, .. } => {
+                    self.checkpoints.schedule.renew_if_shrunk(self.state.applied());
+                }
                 Input::Peer { node, alive: true } => self.batcher.upgrade.peer_up(node),
                 Input::Peer { node, alive: false } => {
                     self.batcher.upgrade.peer_down(node);
@@ -139,8 +143,8 @@ impl<C: Responders> HostCore<C> {
 
     /// Reports whether the disk makes this node unfit to lead. Then even an idle leader steps down.
     #[doc(hidden)]
-    pub const fn storage_stalled(&mut self, is_stalled: bool) {
-        self.admin.is_disk_stalled = is_stalled;
+    pub const fn set_unfit(&mut self, is_unfit: bool) {
+        self.admin.is_unfit = is_unfit;
     }
 
     /// Transfers the leadership, if this node has it and `to` can take over without delay. Returns

@@ -1,13 +1,11 @@
 //! The core's part in sharing the disk: what the group needs, and what it gives up.
 
-use quorate_driver_api::Now;
-use quorate_replicator::Event;
+use quorate_driver_api::{Input, Now};
 use quorate_storage::Index;
 
 use super::HostCore;
 use crate::calls::responders::Responders;
 use crate::checkpoints::space::{SpaceDemand, Urgency};
-use crate::effects::Effects;
 
 impl<C: Responders> HostCore<C> {
     /// Returns what the group needs of the disk.
@@ -43,17 +41,26 @@ impl<C: Responders> HostCore<C> {
     }
 
     /// Reports whether the disk is too full to accept more frames.
-    pub fn storage_full(&mut self, full: bool, effects: &mut Effects<C>) {
-        if self.admission.set_storage_full(full) {
+    pub fn set_storage_full(&mut self, is_full: bool) {
+        if self.admission.set_storage_full(is_full) {
             self.admin.reset_step_down();
-            effects.events.push(Event::Storage { full });
         }
     }
 
-    /// Sets whether a leader with a full disk keeps leading, because no other would do better. By
-    /// default it steps down.
-    pub const fn lead_while_full(&mut self, leads: bool) {
-        self.admin.leads_while_full = leads;
+    /// Makes the group catch up by a snapshot, if nothing else ends its lack of space. Returns
+    /// whether it now waits for one.
+    ///
+    /// A waiting checkpoint of an application cannot be superseded, however much is deleted.
+    pub fn skip_to_snapshot(&mut self, is_log_stuck: bool, is_checkpoint_stuck: bool) -> bool {
+        let is_outdated = self.has_application && self.checkpoints.schedule.is_running_outdated();
+        let waits = (is_log_stuck || is_checkpoint_stuck && is_outdated)
+            && self.condition().is_serving()
+            && !self.log.is_installing()
+            && self.engine.request_snapshot();
+        if waits {
+            self.engine.queue(Input::Waiting);
+        }
+        waits
     }
 
     /// Sets whether a full disk still accepts the frames of sessions, and those that the state

@@ -135,7 +135,7 @@ fn limits_have_typed_errors_and_lists_are_admitted_atomically() {
 fn a_full_disk_refuses_proposals_and_nothing_else() {
     let mut harness = Harness::open(config());
     harness.open_session(1);
-    harness.core.storage_full(true, &mut harness.effects);
+    harness.core.set_storage_full(true);
     assert_eq!(harness.decide(frame(1, 1, "a")), Err(ProposeError::StorageFull));
     harness.core.read(
         harness.now,
@@ -146,10 +146,8 @@ fn a_full_disk_refuses_proposals_and_nothing_else() {
     );
     harness.run();
     assert!(matches!(harness.reads[..], [(7, Ok(_))]));
-    harness.core.storage_full(false, &mut harness.effects);
+    harness.core.set_storage_full(false);
     assert!(harness.decide(frame(1, 1, "a")).is_ok());
-    let full = [Event::Storage { full: true }, Event::Storage { full: false }];
-    assert!(full.iter().all(|event| harness.events.contains(event)));
 }
 
 #[test]

@@ -7,7 +7,6 @@
 //! ```
 
 mod policy;
-mod shortages;
 mod survey;
 
 use std::collections::BTreeSet;
@@ -23,7 +22,6 @@ use quorate_storage::{
 };
 
 use self::policy::{Actions, Demand, Volume};
-pub(crate) use self::shortages::{Shortage, Shortages};
 pub(crate) use self::survey::{Sample, Survey};
 use crate::HostConfig;
 
@@ -91,6 +89,7 @@ impl Room {
             log: log.usage(),
             may_trim_retained: config.trim_on_low_space,
             is_backup_running: false,
+            is_dispensable: false,
             snapshot_lacks: 0,
         };
         let room = Self {
@@ -112,6 +111,20 @@ impl Room {
     pub(crate) const fn measured(&mut self, Sample { capacity, snapshot_lacks }: Sample) {
         (self.volume.capacity, self.volume.snapshot_lacks) = (capacity, snapshot_lacks);
         self.expire();
+    }
+
+    /// Sets whether the node keeps its reserve, rather than fill the disk with a state that is too
+    /// large. It needs that room for a snapshot once the state has shrunk.
+    pub(crate) fn keep_reserve(&mut self, keeps: bool) {
+        self.volume.is_dispensable = keeps;
+        self.expire();
+        let stores = self.stores.iter().filter_map(Weak::upgrade);
+        stores.for_each(|store| store.require_reserve(keeps));
+    }
+
+    /// Returns whether the next checkpoint of a group waits for space.
+    pub(crate) fn is_checkpoint_stuck(&self, group: usize) -> bool {
+        self.stores[group].upgrade().is_some_and(|it| it.space().is_disk_full)
     }
 
     /// Makes the next round decide.

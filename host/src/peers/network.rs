@@ -16,8 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::disk::damage::quorum_query::Answerer;
-use crate::disk::room::Shortage;
-use crate::peers::disk_speed::DiskSpeed;
+use crate::fitness::Trouble;
 use crate::peers::overflow::{Congestion, Overflow};
 use crate::peers::snapshots::{SnapshotReport, Snapshots};
 use crate::threads::command::Command;
@@ -36,7 +35,6 @@ pub(crate) struct Network {
     transport: Arc<dyn Transport>,
     snapshots: Arc<Snapshots>,
     liveness: Liveness,
-    pub(crate) may_members_lie: bool,
     /// The real time at which the round of the last heartbeat began.
     heartbeat_at: Option<Instant>,
     peer_set: PeerSet,
@@ -71,6 +69,7 @@ impl Network {
             inspectors,
             snapshots: Arc::downgrade(&snapshots),
             capacity,
+            may_members_lie,
             runtime: runtime.clone(),
         };
         transport.receive(Arc::new(receiver));
@@ -80,7 +79,6 @@ impl Network {
             transport,
             snapshots,
             liveness,
-            may_members_lie,
             heartbeat_at,
             peer_set,
             overflow: Overflow::default(),
@@ -124,7 +122,7 @@ impl Network {
     }
 
     /// Periodically announces that this process is alive, which of its groups have stopped, and the
-    /// `reports` about its disk. Disconnects removed members, and returns the peers that have gone
+    /// `reports` of its troubles. Disconnects removed members, and returns the peers that have gone
     /// silent.
     pub(crate) fn tick(
         &mut self,
@@ -172,6 +170,11 @@ impl Network {
 
     pub(crate) fn send_snapshot(&self, group: usize, to: NodeId, index: Index, head: Bytes) {
         self.snapshots.send(group_id(group), to, index, head);
+    }
+
+    /// See [`Snapshots::await_without_room`].
+    pub(crate) fn await_snapshot(&self, group: usize) {
+        self.snapshots.await_without_room(group_id(group));
     }
 
     /// Returns whether the report is still valid.
@@ -231,6 +234,7 @@ struct Receiver {
     snapshots: Weak<Snapshots>,
     /// Free queue capacity. It is per channel, so that a flood of entries cannot delay votes.
     capacity: [(Channel, Arc<Semaphore>); Channel::ALL.len()],
+    may_members_lie: bool,
     /// A transport may deliver on threads of its own.
     runtime: Handle,
 }
@@ -281,11 +285,11 @@ async fn inspected(
 impl Inbound for Receiver {
     async fn message(&self, from: NodeId, channel: Channel, message: Bytes) {
         let Ok((group, packet)) = Packet::decode(&message) else {
-            if let Some(flush_time) = DiskSpeed::decode(&message) {
-                return self.inbox.report(Command::PeerFlushes(from, flush_time));
-            }
-            if let Some(shortage) = Shortage::decode(&message) {
-                return self.inbox.report(Command::PeerRoom(from, shortage));
+            match Trouble::decode(&message) {
+                // A liar could slander a peer. Validators see each other's progress themselves.
+                Some(Trouble::Behind(_)) if self.may_members_lie => return,
+                Some(trouble) => return self.inbox.report(Command::PeerTrouble(from, trouble)),
+                None => {}
             }
             // The message is either a query or an answer about damage, or it comes from another
             // version or a faulty node.

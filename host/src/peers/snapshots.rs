@@ -87,6 +87,15 @@ impl Snapshots {
         }
     }
 
+    /// Like [`lose_state`](Self::lose_state), for a group that is out of space. Its snapshot may
+    /// take all free space, because it replaces both the checkpoint and the log.
+    pub(crate) fn await_without_room(&self, group: GroupId) {
+        self.lose_state(group);
+        if let Ok(side) = self.shared.group(group) {
+            side.is_stuck.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Returns a flag that is set when a snapshot is refused for lack of space, and is cleared by
     /// the next install.
     pub(crate) fn lacks_room(&self) -> Arc<AtomicBool> {

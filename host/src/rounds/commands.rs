@@ -4,11 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::Packet;
-use quorate_replicator::Position;
+use quorate_replicator::{Consistency, Position};
 
 use super::Rounds;
 use crate::disk::edits::Found;
 use crate::disk::room::Room;
+use crate::fitness::Trouble;
 use crate::peers::snapshots::SnapshotReport;
 use crate::rounds::group_slot::GroupSlot;
 use crate::rounds::held_calls::Groups;
@@ -34,13 +35,20 @@ impl Rounds {
             time.finished(&command);
         }
         match command {
-            Command::Group(group, ForGroup::Propose(proposed, deadline)) if self.full => {
+            Command::Group(group, ForGroup::Propose(proposed, deadline))
+                if self.fitness.is_full() =>
+            {
                 self.hold(now, vec![(group, proposed)], deadline);
             }
             Command::Group(group, command) => {
                 self.schedule.wake(group);
                 match command {
-                    ForGroup::Durable(seq) => self.disk_speed.durable(group, seq),
+                    ForGroup::Durable(seq) => {
+                        self.fitness.flushes.durable(self.fitness.now, group, seq)
+                    }
+                    ForGroup::Read(Consistency::Bounded(_), ..) => {
+                        self.groups[group].core.set_suspended(now, self.clock.suspended());
+                    }
                     ForGroup::JobFinished(_) => {
                         self.shared.status_cache().jobs.remove(&group);
                     }
@@ -76,6 +84,9 @@ impl Rounds {
                     self.report_peer(from, Report::Alive(true));
                 }
                 self.peer_reports.heard(from);
+                if matches!(packet, Packet::Stopped) {
+                    self.fitness.reported(from, Trouble::Stopped);
+                }
                 if let Packet::Alive(members) = packet {
                     // A liveness packet must not wake the group.
                     if let Some(network) = &mut self.network {
@@ -101,8 +112,7 @@ impl Rounds {
                 let _ = responder.send(cuts.map(|cuts| (cuts, torn)));
             }
             Command::PeerGone(node) => self.peer_gone(now, node),
-            Command::PeerFlushes(node, time) => self.disk_speed.reported(node, time),
-            Command::PeerRoom(node, shortage) => self.shortages.reported(node, shortage, now),
+            Command::PeerTrouble(node, trouble) => self.fitness.reported(node, trouble),
             Command::LogFailed(cause) => self.fail_all(&cause.to_string()),
             Command::MaintainLog(unreadable) => self.drop_unreadable(now, unreadable),
             Command::FetchDamaged(group, fetch) => self.postpone_fetch(now, group, fetch),

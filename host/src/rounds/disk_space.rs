@@ -4,56 +4,58 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Rounds;
-use crate::disk::room::Shortage;
+use crate::fitness::{Shortage, Verdict};
 use crate::threads::workers::CheckpointWork;
 
 impl Rounds {
-    /// Shares out the disk if that is due, tells the cores whether it is full, and retries the
-    /// backlog.
+    /// Shares out the disk if that is due, notes the node's shortage, and retries the backlog.
     pub(super) fn check_disk_space(&mut self, now: Duration) {
         let is_log_full = self.backlog.is_disk_full() || self.files.log.is_full();
-        let was_roomy = self.shortages.own == Shortage::None;
+        let was_roomy = self.fitness.shortage() == Shortage::None;
         if self.room.as_ref().is_some_and(|room| room.is_due(now) || is_log_full && was_roomy) {
             self.share_out_disk(now, is_log_full);
         }
         let is_refusing = self.room.as_ref().is_some_and(|room| room.is_refusing());
-        if self.shortages.refresh(now) || is_log_full || is_refusing || self.full {
-            self.check_shortage(is_log_full, is_refusing);
+        if is_log_full || is_refusing || !was_roomy {
+            self.note_shortage(is_log_full, is_refusing);
         }
         if let Err(cause) = self.write() {
             self.fail_all(&cause.to_string());
         }
     }
 
-    /// Reports this node's shortage to its peers, and its own or its quorum's to the cores.
     #[cold]
-    fn check_shortage(&mut self, is_log_full: bool, is_refusing: bool) {
+    fn note_shortage(&mut self, is_log_full: bool, is_refusing: bool) {
         let lacks_descriptors = is_log_full && !is_refusing && self.files.log.lacks_descriptors();
+        self.shared.status_cache().lacks_descriptors = lacks_descriptors;
         let is_passing = self.room.as_ref().is_some_and(|room| room.actions.checkpoints_suffice);
-        let own = match is_log_full || is_refusing {
+        self.fitness.set_shortage(match is_log_full || is_refusing {
             false => Shortage::None,
             true if is_passing && !lacks_descriptors => Shortage::Passing,
             true => Shortage::Lasting,
-        };
-        if std::mem::replace(&mut self.shortages.own, own) != own {
-            self.network.iter().for_each(|network| network.broadcast(&own.encode()));
+        });
+        if is_log_full {
+            self.fitness.flushes.restart_wait(self.fitness.now);
         }
-        let mut status_cache = self.shared.status_cache();
-        let of_quorum = self.shortages.of_quorum(self.node, status_cache.first_group());
-        let shortage = of_quorum.map_or(own, |(shortage, _)| shortage.max(own));
-        let full = shortage != Shortage::None;
-        status_cache.awaits_checkpoint = shortage == Shortage::Passing;
-        (status_cache.full, status_cache.lacks_descriptors) = (full, lacks_descriptors);
-        status_cache.metrics.full_voter = of_quorum.map(|(_, peer)| peer);
-        drop(status_cache);
-        // Another leader would wait for its checkpoint, too, or have the same quorum.
-        let leads_on = own != Shortage::Lasting || of_quorum.is_some();
-        if (full, leads_on) != (self.full, self.leads_while_full) {
-            (self.full, self.leads_while_full) = (full, leads_on);
-            self.schedule.wake_all();
-            for slot in &mut self.groups {
-                slot.core.storage_full(full, &mut slot.effects);
-                slot.core.lead_while_full(leads_on);
+    }
+
+    /// Keeps room for snapshots while the peers go on without this node, and gets them once it is
+    /// left behind. Its way through the log may lead through a state that its disk cannot hold.
+    pub(super) fn follow_verdict_on_space(&mut self, before: &Verdict) {
+        let (Some(room), Some(network)) = (&mut self.room, &self.network) else { return };
+        let Verdict { is_dispensable, is_left_behind, .. } = self.fitness.verdict;
+        if is_dispensable != before.is_dispensable {
+            room.keep_reserve(is_dispensable);
+        }
+        if !is_left_behind {
+            return;
+        }
+        let is_log_full = self.files.log.is_full();
+        for (group, slot) in self.groups.iter_mut().enumerate() {
+            let is_log_stuck = is_log_full && self.fitness.flushes.awaits(group);
+            if slot.core.skip_to_snapshot(is_log_stuck, room.is_checkpoint_stuck(group)) {
+                network.await_snapshot(group);
+                self.schedule.wake(group);
             }
         }
     }
@@ -92,7 +94,7 @@ impl Rounds {
                 worker.submit(CheckpointWork::Supersede(group));
             }
         }
-        if self.full && self.shared.inbox.is_lockstep() {
+        if self.fitness.is_full() && self.shared.inbox.is_lockstep() {
             worker.submit(CheckpointWork::Retry);
         }
     }

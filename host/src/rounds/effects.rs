@@ -59,7 +59,7 @@ impl Rounds {
         }
         if let Some(room) = &mut self.room {
             room.count(&effects.writes);
-            self.disk_speed.issued(group, &effects.writes);
+            self.fitness.flushes.issued(self.fitness.now, group, &effects.writes);
         }
         self.backlog.push(group, effects.writes.drain(..));
         for event in effects.events.drain(..) {

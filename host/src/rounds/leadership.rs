@@ -1,49 +1,60 @@
-//! The step of a round that moves leaders: away from a slow or damaged disk, and to one node.
+//! The step of a round that performs the verdict on the node's [fitness](crate::fitness), and
+//! moves leaders: away from a slow, full or damaged disk, and to one node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_replicator::{GroupStatus, NodeId};
+use quorate_replicator::Event;
 
 use super::Rounds;
-use crate::disk::room::Shortage;
-use crate::peers::disk_speed::SlowDisk;
+use crate::fitness::{LogSpeed, Trouble, Verdict};
 use crate::peers::network::Network;
 
 impl Rounds {
-    /// Judges the [speed of the disk](crate::peers::disk_speed), publishes the result, and gives up
-    /// the groups that another node would lead better.
-    pub(super) fn check_disk_speed(&mut self) {
-        if self.shortages.own != Shortage::None {
-            self.disk_speed.excuse();
-        }
-        let network = self.network.as_ref();
-        let has_room = |peer: &NodeId| self.shortages.of_peer(*peer) == Shortage::None;
-        let slow = self
-            .disk_speed
-            .judge(|| network.into_iter().flat_map(Network::alive).filter(has_room).collect());
-        let mut status_cache = self.shared.status_cache();
-        let mut unfit = status_cache.damaged.clone();
-        let mut led = Vec::new();
-        if let Some(slow) = slow.as_ref().filter(|slow| !slow.faster.is_empty()) {
-            let groups = status_cache.groups().into_iter().enumerate();
-            let (abandoned, passed): (Vec<_>, _) = groups
-                .filter(|(_, status)| status.leader == Some(self.node))
-                .partition(|(_, status)| must_step_down(slow, status));
-            unfit.extend(abandoned.into_iter().map(|(group, _)| group));
-            led = passed;
-        }
-        status_cache.set_disk_speed(slow.as_ref(), network.is_some_and(|it| it.may_members_lie));
+    /// Judges the node, and tells the status, the peers and the cores what has changed.
+    pub(super) fn check_fitness(&mut self) {
+        let (network, mut status_cache) = (self.network.as_ref(), self.shared.status_cache());
+        let look = || (network.map(Network::alive).unwrap_or_default(), status_cache.lagging());
+        let before = self.fitness.judge(status_cache.first_group(), look);
+        let Verdict { own, writes, is_out_of_space, log, .. } = self.fitness.verdict;
+        status_cache.set_verdict(&self.fitness.verdict, self.fitness.stall_timeout);
         let message = status_cache.metrics.slow_disk.clone();
         drop(status_cache);
-        match (std::mem::replace(&mut self.is_disk_slow, slow.is_some()), message) {
+        match (before.log != LogSpeed::Usual, message) {
             (false, Some(message)) => tracing::warn!(node = %self.node, "{message}"),
-            (true, None) => tracing::info!(node = %self.node, "the disk is no longer slow"),
+            _ if before.log != log && log == LogSpeed::Usual => {
+                tracing::info!(node = %self.node, "the disk is no longer slow");
+            }
             _ => {}
         }
-        let successors: &[NodeId] = slow.as_ref().map_or(&[], |slow| &slow.faster);
-        for (group, _) in led {
-            if successors.iter().any(|to| self.groups[group].core.pass_leadership(*to)) {
+        if let Some(network) = network.filter(|_| own != before.own) {
+            Trouble::Shortage(own).encode().inspect(|it| network.broadcast(it));
+        }
+        if is_out_of_space != before.is_out_of_space {
+            self.shared.listeners.notify(&Event::Storage { full: is_out_of_space });
+        }
+        if writes != before.writes {
+            let is_full = self.fitness.is_full();
+            self.groups.iter_mut().for_each(|slot| slot.core.set_storage_full(is_full));
+            self.schedule.wake_all();
+        }
+        self.follow_verdict_on_space(&before);
+        self.hand_over();
+    }
+
+    /// Gives up the groups that another node would lead better.
+    fn hand_over(&mut self) {
+        let Verdict { successors, must_step_down, .. } = &self.fitness.verdict;
+        let status_cache = self.shared.status_cache();
+        let mut unfit = status_cache.damaged.clone();
+        let groups = if successors.is_empty() { Vec::new() } else { status_cache.groups() };
+        drop(status_cache);
+        for (group, status) in groups.iter().enumerate().filter(|it| it.1.leader == Some(self.node))
+        {
+            // A driver that reports no lag does not say which follower could take over.
+            if *must_step_down || status.peers.iter().all(|peer| peer.lag.is_none()) {
+                unfit.insert(group);
+            } else if successors.iter().any(|to| self.groups[group].core.pass_leadership(*to)) {
                 self.schedule.wake(group);
             }
         }
@@ -53,7 +64,7 @@ impl Rounds {
     /// Makes the leaders of these groups step down.
     fn set_unfit(&mut self, unfit: BTreeSet<usize>) {
         for group in unfit.symmetric_difference(&self.unfit_to_lead) {
-            self.groups[*group].core.storage_stalled(unfit.contains(group));
+            self.groups[*group].core.set_unfit(unfit.contains(group));
             self.schedule.wake(*group);
         }
         self.unfit_to_lead = unfit;
@@ -66,10 +77,4 @@ impl Rounds {
             self.schedule.wake(group);
         }
     }
-}
-
-/// Returns whether a slow leader cannot count on a transfer: its disk hangs although it has tried,
-/// or its driver does not report which followers could take over.
-fn must_step_down(slow: &SlowDisk, status: &GroupStatus) -> bool {
-    slow.hangs || status.peers.iter().all(|peer| peer.lag.is_none())
 }

@@ -7,7 +7,7 @@ use quorate_engine::engine::Input;
 use quorate_replicator::NodeId;
 
 use super::Rounds;
-use crate::disk::room::Shortage;
+use crate::fitness::Trouble;
 use crate::peers::overflow::Congestion;
 use crate::rounds::peer_reports::Report;
 
@@ -34,9 +34,7 @@ impl Rounds {
         }
         if network.wake_at() <= now {
             let stopped = self.shared.status_cache().stopped_groups();
-            let shortage = Some(self.shortages.own).filter(|it| *it != Shortage::None);
-            let reports =
-                self.disk_speed.report().into_iter().chain(shortage.map(Shortage::encode));
+            let reports = self.fitness.troubles().filter_map(Trouble::encode);
             for gone in network.tick(now, stopped, reports) {
                 self.report_peer(gone, Report::Alive(false));
             }

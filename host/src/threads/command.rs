@@ -16,7 +16,8 @@ use quorate_replicator::{
 use quorate_storage::{Group, Index, LogReader, Seal, Seq};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::disk::room::{Sample, Shortage};
+use crate::disk::room::Sample;
+use crate::fitness::Trouble;
 use crate::peers::snapshots::SnapshotReport;
 use crate::threads::parked::ParkedCall;
 use crate::threads::waiters::{
@@ -38,10 +39,7 @@ pub(crate) enum Command {
     Cut(Option<Arc<dyn Router>>, oneshot::Sender<CutAnswer>),
     /// The transport's hint that a peer has died.
     PeerGone(NodeId),
-    /// A peer reports how long its flushes take.
-    PeerFlushes(NodeId, Duration),
-    /// A peer reports whether it has disk space.
-    PeerRoom(NodeId, Shortage),
+    PeerTrouble(NodeId, Trouble),
     LogFailed(quorate_storage::LogError),
     /// Flushes the log, and trims each of these groups past its unreadable entry.
     MaintainLog(BTreeMap<Group, Index>),

@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_engine::HostCore;
-use quorate_replicator::{GroupMetrics, GroupStatus, Health, Metrics, Role};
+use quorate_engine::{HostCore, LAG_MAX};
+use quorate_replicator::{GroupMetrics, GroupStatus, Health, Metrics, NodeId, Role};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::calls::listeners::Listeners;
 use crate::disk::damage::checkpoint_query::CheckpointQuery;
-use crate::peers::disk_speed::SlowDisk;
+use crate::fitness::{LogSpeed, Shortage, Verdict};
 use crate::threads::command::Command;
 use crate::threads::inbox::Inbox;
 use crate::threads::waiters::Waiters;
@@ -55,9 +55,9 @@ pub(crate) struct StatusCache {
     /// Why a group without data has not founded the cluster.
     pub(crate) founding_refusal: Option<String>,
     pub(crate) closing: bool,
-    pub(crate) full: bool,
-    /// Whether the next checkpoints end that.
-    pub(crate) awaits_checkpoint: bool,
+    /// The shortage that ordinary writes meet.
+    writes: Shortage,
+    is_out_of_space: bool,
     /// Whether the log is full only because it cannot open a file.
     pub(crate) lacks_descriptors: bool,
     /// The groups that have a damaged checkpoint, and so cannot send a snapshot.
@@ -91,8 +91,8 @@ impl Shared {
             fault: None,
             founding_refusal: None,
             closing: false,
-            full: false,
-            awaits_checkpoint: false,
+            writes: Shortage::None,
+            is_out_of_space: false,
             lacks_descriptors: false,
             damaged: BTreeSet::new(),
             needs_log: BTreeSet::new(),
@@ -169,37 +169,45 @@ impl StatusCache {
 
     /// Returns whether this node has the state of a group, and takes part in its decisions.
     pub(crate) fn serves(&self, group: usize) -> bool {
-        let has_failed = self.full || self.closing || self.stopped.contains_key(&group);
+        let has_failed = self.is_full() || self.closing || self.stopped.contains_key(&group);
         group < self.groups.len() && !has_failed && !self.waiting.contains(&group)
     }
 
-    /// Returns whether the node lacks space only until its next checkpoints.
-    pub(crate) const fn awaits_space(&self) -> bool {
-        self.full && self.awaits_checkpoint && !self.closing
+    /// Returns whether the node takes no ordinary writes.
+    pub(crate) fn is_full(&self) -> bool {
+        self.writes != Shortage::None
+    }
+
+    /// Returns whether writes should wait for space.
+    pub(crate) fn awaits_space(&self) -> bool {
+        self.writes == Shortage::Passing && !self.closing
+    }
+
+    /// Returns the peers that are known to lack many decided batches of a group.
+    pub(crate) fn lagging(&self) -> BTreeSet<NodeId> {
+        let peers = self.groups.iter().flat_map(|group| {
+            let lags = |matched: u64| group.committed.saturating_sub(matched) > LAG_MAX;
+            group.peers.iter().filter(move |peer| peer.matched.is_some_and(lags))
+        });
+        peers.map(|peer| peer.node).collect()
     }
 
     pub(crate) fn stopped_groups(&self) -> Vec<usize> {
         self.stopped.keys().copied().collect()
     }
 
-    /// Records whether the disk is slow. The node stays ready unless its disk hangs, or a voter is
-    /// faster. If members may lie, more of them must be faster than may lie.
-    pub(crate) fn set_disk_speed(&mut self, slow: Option<&SlowDisk>, may_members_lie: bool) {
-        (self.stall, self.metrics.slow_disk) = (None, None);
-        let Some(SlowDisk { timeout, hangs, faster }) = slow else { return };
-        let voters = &self.first_group().members;
-        let faster = faster.iter().filter(|peer| voters.contains(peer)).count();
-        let liars = if may_members_lie { voters.len().saturating_sub(1) / 3 } else { 0 };
-        let others = match faster {
-            0 if voters.len() <= 1 => "",
-            0 => ", and no other voter is much faster",
-            _ => ", and another voter is much faster",
+    pub(crate) fn set_verdict(&mut self, verdict: &Verdict, stall_timeout: Duration) {
+        (self.writes, self.is_out_of_space) = (verdict.writes, verdict.is_out_of_space);
+        self.metrics.full_voter = verdict.full_voter;
+        let others = match verdict.log {
+            _ if self.first_group().members.len() <= 1 => "",
+            LogSpeed::Outpaced => ", and a quorum of other voters is much faster",
+            _ => ", and no quorum of other voters is much faster",
         };
-        let message = format!("writing the log takes longer than {timeout:?}{others}");
-        if *hangs || faster > liars {
-            self.stall = Some(format!("the disk is stalled: {message}; check the disk"));
-        }
-        self.metrics.slow_disk = Some(message);
+        self.metrics.slow_disk = (verdict.log != LogSpeed::Usual)
+            .then(|| format!("writing the log takes longer than {stall_timeout:?}{others}"));
+        let stall = self.metrics.slow_disk.as_ref().filter(|_| verdict.log != LogSpeed::Slow);
+        self.stall = stall.map(|it| format!("the disk is stalled: {it}; check the disk"));
     }
 
     /// Returns the node's health, which is the worst of all groups.
@@ -221,7 +229,7 @@ impl StatusCache {
                           it the node's connections; open the node in a runtime that outlives it";
             return Health::Waiting { reason: reason.into() };
         }
-        // Checked before `full`, because clients keep reading from a node whose disk is only full.
+        // Checked first, because clients keep reading from a node whose disk is only full.
         if let Some(reason) = self.stall.clone() {
             return Health::Waiting { reason };
         }
@@ -230,7 +238,7 @@ impl StatusCache {
                           close some, or raise the limit on open files";
             return Health::Waiting { reason: reason.into() };
         }
-        if self.full {
+        if self.is_out_of_space {
             return Health::StorageFull;
         }
         if let Some((group, cause)) = self.stopped.first_key_value() {

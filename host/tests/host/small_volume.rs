@@ -154,7 +154,8 @@ async fn writer_that_outruns_a_checkpoint_waits_for_it() {
         }
     };
     let opener = async {
-        until("a shortage", LONG, || node.health(), |it| *it == Health::StorageFull).await;
+        let missing = || node.admin().metrics().space.missing_bytes;
+        until("a shortage", LONG, missing, |it| *it > 0).await;
         let impatient = frame(SESSION, 2 * FRAMES, 0, Vec::new());
         let refused = node.propose(impatient, Duration::from_millis(100)).await;
         assert_eq!(refused, Err(ProposeError::StorageFull));

@@ -34,7 +34,6 @@ pub(super) struct Spares {
     pub(super) shared: Arc<Shared>,
     segment_bytes: u64,
     fill_bytes: usize,
-    wanted: usize,
     /// Held while a slice is filled.
     pub(super) preparing: Arc<Mutex<Option<Preparing>>>,
     /// Held for a moment, so that a commit never waits for a slice.
@@ -45,6 +44,7 @@ pub(super) struct Spares {
 struct List {
     /// Synced files, either zero-filled or recycled.
     ready: Vec<Spare>,
+    configured: usize,
     /// Set when another spare cannot be made. Cleared only when all wanted spares are ready,
     /// because a partial one is useless.
     is_short: bool,
@@ -71,10 +71,18 @@ enum Shortage {
 }
 
 impl List {
-    fn add(&mut self, spare: Spare, wanted: usize) {
+    fn wanted(&self) -> usize {
+        self.configured.saturating_sub(self.limit.forgoes_a_spare.into())
+    }
+
+    fn wants_more(&self) -> bool {
+        self.ready.len() < self.wanted()
+    }
+
+    fn add(&mut self, spare: Spare) {
         self.ready.push(spare);
         self.is_lent = false;
-        self.is_short &= self.ready.len() < wanted;
+        self.is_short &= self.wants_more();
     }
 
     fn run_short(&mut self, cause: Shortage) {
@@ -111,10 +119,10 @@ impl Spares {
             shared,
             segment_bytes: config.segment_bytes,
             fill_bytes: config.fill_bytes,
-            wanted: config.spares,
             preparing: Arc::default(),
             list: Arc::new(Mutex::new(List {
                 ready,
+                configured: config.spares,
                 is_short: false,
                 cause: Shortage::Space,
                 next,
@@ -149,7 +157,7 @@ impl Spares {
 
     /// Whether fewer are ready than there should be.
     pub(super) fn wants_more(&self) -> bool {
-        self.list().ready.len() < self.wanted
+        self.list().wants_more()
     }
 
     pub(super) fn usage(&self) -> LogUsage {
@@ -168,7 +176,9 @@ impl Spares {
     }
 
     pub(super) fn set_limit(&self, limit: LogLimit) {
-        self.list().limit = limit;
+        let mut list = self.list();
+        list.limit = limit;
+        list.is_short &= list.wants_more();
     }
 
     /// Sets whether a log without a spare may exceed its limit, for a record that frees segments.
@@ -226,7 +236,8 @@ impl Spares {
 
     /// Fills one slice of a spare. Returns whether more work remains.
     pub(super) fn prepare(&self) -> Result<bool, LogError> {
-        Ok(self.fill(self.fill_bytes, self.wanted)? && self.wants_more())
+        let wanted = self.list().wanted();
+        Ok(self.fill(self.fill_bytes, wanted)? && self.wants_more())
     }
 
     /// Fills up to `bytes` unless `wanted` spares are ready. Returns `false` at a [`Shortage`].
@@ -250,7 +261,7 @@ impl Spares {
                 let cause =
                     if lacks_descriptors(&error) { Shortage::Descriptors } else { Shortage::Space };
                 let mut list = self.list();
-                if list.ready.len() < self.wanted {
+                if list.wants_more() {
                     list.run_short(cause);
                 }
                 drop(list);
@@ -305,7 +316,7 @@ impl Spares {
             self.disk.sync_dir(LOG_DIR).map_err(failed)?;
             let mut list = self.list();
             (list.files, list.filled) = (list.files + 1, 0);
-            list.add(Spare { name, file: Arc::clone(&preparing.file) }, self.wanted);
+            list.add(Spare { name, file: Arc::clone(&preparing.file) });
             *slot = None;
         }
         Ok(())
@@ -320,8 +331,9 @@ impl Spares {
     /// Keeps a released segment as a spare if there is a use for it, or removes it.
     pub(super) fn recycle(&self, old: Spare) -> Result<(), LogError> {
         let has_use = {
-            let list = self.list();
-            list.ready.is_empty() || self.may_keep(&list, list.ready.len() + 1)
+            let mut list = self.list();
+            list.limit.files_max -= std::mem::take(&mut list.limit.lent_files);
+            self.may_keep(&list, list.ready.len() + 1)
         };
         if !has_use || !self.is_whole(&old) {
             return self.discard(old);
@@ -331,14 +343,14 @@ impl Spares {
             .rename(&old.name, &name)
             .and_then(|()| self.disk.sync_dir(LOG_DIR))
             .map_err(|error| self.fault("recycle a segment", &error))?;
-        self.list().add(Spare { name, ..old }, self.wanted);
+        self.list().add(Spare { name, ..old });
         Ok(())
     }
 
     /// Whether the limit allows the present files, with this many `spares` among them.
     fn may_keep(&self, list: &List, spares: usize) -> bool {
         list.files <= list.limit.files_max
-            && (spares <= self.wanted || spares as u64 <= list.limit.spares_max)
+            && (spares <= list.wanted() || spares as u64 <= list.limit.spares_max)
     }
 
     /// Removes one spare that the limit no longer allows. Returns whether there was one.
@@ -347,7 +359,7 @@ impl Spares {
             let mut list = self.list();
             let ready = list.ready.len();
             let is_needed = list.limit.needs_a_spare && list.files > list.limit.files_max;
-            let least = if is_needed { 1 } else { self.wanted };
+            let least = if is_needed { 1 } else { list.wanted() };
             if ready <= least || self.may_keep(&list, ready) {
                 return Ok(false);
             }
@@ -367,7 +379,8 @@ impl Spares {
         let unused: Vec<_> = {
             let mut list = self.list();
             let idle = list.fewest;
-            let unused = list.ready.drain(..idle.saturating_sub(self.wanted)).collect();
+            let surplus = idle.saturating_sub(list.wanted());
+            let unused = list.ready.drain(..surplus).collect();
             list.fewest = list.ready.len();
             unused
         };

@@ -9,17 +9,28 @@ pub struct LogLimit {
     /// Segments and spares together. A log that lacks a spare at this limit is
     /// [full](super::Health::Full).
     pub files_max: u64,
+    /// How many of those are only lent, until the log has freed a segment.
+    pub lent_files: u64,
     /// Above the configured spares, the log keeps freed segments for reuse up to this number.
     pub spares_max: u64,
     /// Whether space is short. The log then copies the records of a half-empty segment forward.
     pub is_short: bool,
     /// Whether `files_max` may also cost the log its configured spares, except the last one.
     pub needs_a_spare: bool,
+    /// Whether the log counts as complete with one spare less than configured.
+    pub forgoes_a_spare: bool,
 }
 
 impl Default for LogLimit {
     fn default() -> Self {
-        Self { files_max: u64::MAX, spares_max: 0, is_short: false, needs_a_spare: false }
+        Self {
+            files_max: u64::MAX,
+            lent_files: 0,
+            spares_max: 0,
+            is_short: false,
+            needs_a_spare: false,
+            forgoes_a_spare: false,
+        }
     }
 }
 

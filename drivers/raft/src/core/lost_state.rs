@@ -1,4 +1,5 @@
-//! Gets a snapshot for a follower that has lost its state, but not its log.
+//! Gets a snapshot for a follower that has lost its state, but not its log, or that has no room for
+//! more log.
 //!
 //! A snapshot empties the log, so it must cover every entry that the follower has acknowledged. The
 //! follower therefore stops its log from growing, and asks for a snapshot up to its last entry. It
@@ -70,7 +71,9 @@ impl Core {
     /// Asks the leader for the snapshot. Call this at each tick, because the request can be lost.
     pub(super) fn request_snapshot(&mut self) {
         self.postponed_ticks = self.postponed_ticks.saturating_sub(1);
-        let Some(leader) = self.leader().filter(|_| self.awaits_snapshot()) else { return };
+        // A log without room cannot take the entries of a new term first.
+        let asks = self.awaits_snapshot() || self.is_state_lost && !self.is_durable();
+        let Some(leader) = self.leader().filter(|_| asks) else { return };
         let mut request = Message::default();
         request.set_msg_type(MessageType::MsgAppendResponse);
         (request.from, request.to, request.term) = (self.id(), leader, self.term());
@@ -117,7 +120,8 @@ impl Core {
         {
             // The appends that the follower has dropped would keep the snapshot from being sent.
             progress.become_probe();
-            progress.pending_request_snapshot = index;
+            // The request may be all that a follower with a full log can send.
+            (progress.pending_request_snapshot, progress.recent_active) = (index, true);
             self.raw.raft.send_append(follower);
         }
     }

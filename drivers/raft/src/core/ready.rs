@@ -42,7 +42,11 @@ impl Core {
             self.queue_message(message, self.writes.state_seq(), turn);
         }
         for message in ready.take_persisted_messages() {
-            let after = self.writes.required_for(message.get_msg_type());
+            // A request for a snapshot promises nothing, and must pass a log that has no room.
+            let after = match message.request_snapshot {
+                0 => self.writes.required_for(message.get_msg_type()),
+                _ => 0,
+            };
             self.queue_message(message, after, turn);
         }
         let reads = ready.take_read_states().into_iter();

@@ -185,7 +185,7 @@ impl Scrub {
     }
 
     fn is_blocked_by_set_aside(&self) -> bool {
-        let is_full = self.shared.status_cache().full;
+        let is_full = self.shared.status_cache().is_full();
         (is_full || self.sources.lacks_room.load(Ordering::Relaxed))
             && self.scrubber.has_files_set_aside()
     }

@@ -44,6 +44,8 @@ pub(crate) struct Volume {
     pub(crate) log: LogUsage,
     pub(crate) may_trim_retained: bool,
     pub(crate) is_backup_running: bool,
+    /// Whether the peers go on without this node, so that its reserve matters more than its log.
+    pub(crate) is_dispensable: bool,
     /// How much more free space an offered snapshot needs.
     pub(crate) snapshot_lacks: u64,
 }
@@ -115,6 +117,8 @@ pub(crate) fn decide(
     demands: &[Demand],
     shares: impl Fn(usize) -> Vec<SegmentShare>,
 ) -> Actions {
+    let forgoes_a_spare = Budget::of(volume, demands).must_forgo_a_spare();
+    let volume = &Volume { spares: volume.spares - u64::from(forgoes_a_spare), ..*volume };
     let (budget, Volume { spares, log, .. }) = (Budget::of(volume, demands), *volume);
     let release = budget.segments_to_release();
     let mut actions = Actions {
@@ -127,6 +131,7 @@ pub(crate) fn decide(
         allows_essential: log.spares >= spares.saturating_sub(1).min(1),
         space: budget.metrics(),
     };
+    actions.limit.forgoes_a_spare = forgoes_a_spare;
     let is_ample = release == 0
         && actions.space.missing_bytes == 0
         && budget.urgency(log.segments, budget.growth, log.segments) == Urgency::Usual;
@@ -157,9 +162,10 @@ pub(crate) fn decide(
         it.age_above(it.yields_through) == oldest && it.age_above(it.demand.core.covered) < oldest
     });
     // A trim leaves the last height of a validator, which the log must copy forward before it can
-    // free a segment. The reserve lends the room for that.
-    if log.spares == 0 && release > 0 && !budget.is_stuck && held < log.segments {
-        limit.files_max = limit.files_max.saturating_add(spares);
+    // free a segment. The reserve lends the room for that, unless a checkpoint needs it first.
+    let trim_suffices = held < log.segments && held + spares <= limit.files_max;
+    if log.spares == 0 && release > 0 && !budget.is_stuck && trim_suffices {
+        (limit.files_max, limit.lent_files) = (limit.files_max.saturating_add(spares), spares);
     }
 
     let for_group = |group: &GroupLog| {
@@ -289,10 +295,20 @@ impl<'a> Budget<'a> {
         self.peaks - self.files
     }
 
+    /// A checkpoint of deletes can take the room of a spare, and its file does not give that back.
+    /// The log then does without the spare, as long as the next checkpoints need little.
+    fn must_forgo_a_spare(&self) -> bool {
+        self.volume.spares > 1
+            && self.reserve() <= self.volume.segment_bytes / 2
+            && self.log_room < self.least_log_bytes()
+    }
+
     fn limit(&self, release: u64) -> LogLimit {
         let Volume { segment_bytes, spares, log, .. } = *self.volume;
         let mut limit = LogLimit::default();
         limit.is_short = release > 0;
+        // A follower cannot refuse the entries that would fill its spares, and enlarge its state.
+        limit.needs_a_spare = self.volume.is_dispensable;
         if self.volume.capacity.is_some() {
             let surplus = self.slack(log.segments) / segment_bytes / SLACK_PER_SURPLUS;
             // Half a segment stays for small files, such as the inventory and the notes.

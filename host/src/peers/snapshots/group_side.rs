@@ -18,6 +18,8 @@ pub(super) struct GroupSide {
     pub(super) log: LogReader,
     /// Whether the newest checkpoint is only the position of a state that is lost.
     pub(super) is_state_lost: AtomicBool,
+    /// Whether only a snapshot can end the lack of space.
+    pub(super) is_stuck: AtomicBool,
     /// The plan of the most recently sent checkpoint.
     pub(super) plan: Mutex<Option<Arc<SnapshotPlan>>>,
     incoming: Mutex<Incoming>,
@@ -34,6 +36,7 @@ impl GroupSide {
             store: Arc::downgrade(store),
             log,
             is_state_lost: AtomicBool::new(false),
+            is_stuck: AtomicBool::new(false),
             plan: Mutex::default(),
             incoming: Mutex::default(),
             turn: Mutex::default(),

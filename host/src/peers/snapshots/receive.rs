@@ -42,7 +42,7 @@ pub(super) fn offer(
         let mut incoming = side.incoming();
         match &*incoming {
             Incoming::Idle => {
-                shared.check_free_space(&store, bytes)?;
+                shared.check_free_space(&side, bytes)?;
                 None
             }
             Incoming::Installing(now) => {

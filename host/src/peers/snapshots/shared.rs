@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_replicator::{GroupId, NodeId, Transport};
-use quorate_storage::CheckpointStore;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
@@ -91,11 +90,14 @@ impl Shared {
     /// Checks that writing `bytes` of a snapshot leaves enough disk space for the log.
     pub(super) fn check_free_space(
         &self,
-        store: &CheckpointStore,
+        side: &GroupSide,
         bytes: u64,
     ) -> Result<(), TransferError> {
-        let needed = bytes.saturating_add(self.config.free_bytes_min);
-        let Some(free) = store.free_bytes().filter(|free| *free < needed) else { return Ok(()) };
+        let is_stuck = side.is_stuck.load(Ordering::Relaxed);
+        let needed = bytes.saturating_add(if is_stuck { 0 } else { self.config.free_bytes_min });
+        let Some(free) = side.store()?.free_bytes().filter(|free| *free < needed) else {
+            return Ok(());
+        };
         self.lacks_room.store(true, Ordering::Relaxed);
         self.lacking_bytes.fetch_max(needed - free, Ordering::Relaxed);
         Err(TransferError::NoRoom { free, bytes })

@@ -58,6 +58,7 @@ pub(super) fn install(
     };
     let installed = install();
     side.is_state_lost.store(false, Ordering::Relaxed);
+    side.is_stuck.store(false, Ordering::Relaxed);
     *side.incoming() = Incoming::Idle;
     *side.turn() = Duration::ZERO;
     match installed {

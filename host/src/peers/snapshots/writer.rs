@@ -97,9 +97,7 @@ impl Writer {
             self.check_wanted()?;
             let Job::Bytes(bytes, room) = job else { return self.finish(sink).map(|()| None) };
             // Check each time: pairs may need more space on disk, and the disk has other writers.
-            let store = self.side.store()?;
-            self.shared.check_free_space(&store, bytes.len() as u64)?;
-            drop(store);
+            self.shared.check_free_space(&self.side, bytes.len() as u64)?;
             sink.write(&bytes)?;
             drop(room);
         }

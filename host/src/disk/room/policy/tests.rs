@@ -29,6 +29,7 @@ impl Node {
             log,
             may_trim_retained: true,
             is_backup_running: false,
+            is_dispensable: false,
             snapshot_lacks: 0,
         };
         Self { volume, demand }
@@ -86,6 +87,7 @@ fn demands_yield_in_their_order() {
         ("the state is too large", Node::new(5, 1, 0), Usual, 0, 16, Some(NextCheckpoint)),
         ("and has shrunk", Node::new(5, 1, 0).with(|_, it| it.core.has_shrunk = true), Now, 0, 16, Some(NextCheckpoint)),
         ("and its file has room", Node::new(5, 1, 0).with(|_, it| it.file.file_bytes = it.peak()), Usual, 0, 0, None),
+        ("but has taken a spare", Node::new(2, 1, 0).with(|_, it| it.file.file_bytes = it.peak()).with(|it, _| it.log.spares = 1), Usual, 0, 0, None),
         ("the state grows", Node::new(12, 1, 0).with(|_, it| it.core.growth_bytes = 2 * MIB), Soon, 0, 0, None),
         ("an offered snapshot", Node::new(100, 10, 90).with(offered(40)), Usual, 30, 0, Some(Peer)),
         ("a snapshot that never fits", Node::new(100, 10, 90).with(offered(400)), Usual, 0, 0, None),
@@ -184,7 +186,7 @@ fn exhausted_log_gets_more_files_only_to_finish_a_trim() {
     let files_max = |covered| {
         Node::new(10, 10, covered).with(|it, _| it.log.spares = 0).decide().limit.files_max
     };
-    assert_eq!([0, 100].map(files_max), [9, 11]);
+    assert_eq!([0, 10, 100].map(files_max), [9, 9, 11]);
 }
 
 #[test]
@@ -208,6 +210,25 @@ fn writes_wait_only_if_a_checkpoint_makes_room() {
 fn essential_writes_leave_the_last_spare() {
     let allows = |ready| Node::new(3, 2, 0).with(|it, _| it.log.spares = ready).decide();
     assert!(allows(1).allows_essential && !allows(0).allows_essential);
+}
+
+/// The figures are those of `docs/operating.md`.
+#[test]
+fn size_in_the_manual_takes_writes_with_any_number_of_groups() {
+    for groups in [1, 2, 64, 1024, u64::from(quorate_replicator::limits::GROUPS_MAX)] {
+        for state in [0, MIB, 100 * MIB, 100_000 * MIB] {
+            // Pages are half empty at worst, and even a tiny state needs several. Half of the state
+            // is newer than the checkpoints.
+            let mut demand = Demand::default();
+            demand.file.tree_bytes = state / groups + (40 << 10);
+            (demand.file.file_bytes, demand.core.growth_bytes) =
+                (demand.file.peak_bytes(0), state / groups / 2);
+            let mut volume = Node::new(0, 3, 0).volume;
+            volume.capacity = Some(200 * MIB + groups * (256 << 10) + 8 * state);
+            let actions = decide(&volume, &vec![demand; groups as usize], |_| vec![share(2, 1)]);
+            assert_eq!(actions.space.missing_bytes, 0, "{state} bytes in {groups} groups");
+        }
+    }
 }
 
 #[test]

@@ -1,0 +1,127 @@
+//! Measures how long this node waits for its log.
+
+use std::time::Duration;
+
+use quorate_engine::engine::LogWrite;
+use quorate_storage::Seq;
+
+use super::policy::SlowLog;
+
+/// A node reports flushes that take at least this part of the stall timeout.
+const REPORTED_PARTS: u32 = 8;
+
+/// For how many stall timeouts an idle disk stays slow. It would otherwise look healthy between
+/// any two flushes, and attract clients again.
+const IDLE_TIMEOUTS: u32 = 5;
+
+/// A write can take this many flushes: it may follow maintenance, and begin a segment.
+const FLUSHES_PER_WRITE_MAX: u32 = 6;
+
+/// Flush times vary. A node reports the longest of this many flushes, unless they are older than
+/// [`REPORTED_FOR`]. It compares the shortest of its last [`COMPARED_FLUSHES`] with such a report.
+const REPORTED_FLUSHES: usize = 8;
+const REPORTED_FOR: Duration = Duration::from_secs(30);
+const COMPARED_FLUSHES: usize = 3;
+
+#[derive(Debug)]
+pub(crate) struct Flushes {
+    /// The configured `stall_timeout`.
+    timeout: Duration,
+    /// The last write of each group that requests a flush, until it is durable.
+    awaited: Vec<Option<Seq>>,
+    awaiting_groups: usize,
+    wait: Option<Wait>,
+    /// The last flushes, the latest first.
+    last: [Flush; REPORTED_FLUSHES],
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Flush {
+    time: Duration,
+    ended_at: Duration,
+}
+
+/// The wait for the next flush.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    since: Duration,
+    /// The write that has ended an idle period. A flush without it has begun earlier, so its time
+    /// is unknown.
+    first: Option<(usize, Seq)>,
+}
+
+impl Flushes {
+    pub(super) fn new(timeout: Duration, groups: usize) -> Self {
+        let awaited = vec![None; groups];
+        Self { timeout, awaited, awaiting_groups: 0, wait: None, last: Default::default() }
+    }
+
+    /// Records writes that go to the log.
+    #[inline]
+    pub(crate) fn issued(&mut self, now: Duration, group: usize, writes: &[LogWrite]) {
+        let Some(&LogWrite { seq, .. }) = writes.iter().rfind(|write| write.flush) else { return };
+        self.awaiting_groups += usize::from(self.awaited[group].replace(seq).is_none());
+        self.wait.get_or_insert(Wait { since: now, first: Some((group, seq)) });
+    }
+
+    /// Records that the writes of a group are durable up to `seq`.
+    pub(crate) fn durable(&mut self, now: Duration, group: usize, seq: Seq) {
+        self.awaiting_groups -= usize::from(self.awaited[group].take_if(|it| *it <= seq).is_some());
+        let Some(Wait { since, first }) = self.wait else { return };
+        if first.is_some_and(|(of, first)| of != group || seq < first) {
+            return;
+        }
+        // One flush ends the writes of many groups, in the same round.
+        if first.is_some() || since < now {
+            self.last.rotate_right(1);
+            self.last[0] = Flush { time: now - since, ended_at: now };
+        }
+        self.wait = (self.awaiting_groups > 0).then_some(Wait { since: now, first: None });
+    }
+
+    /// Stops waiting for all writes, because the log has failed.
+    pub(crate) fn forget_writes(&mut self) {
+        self.awaited.fill(None);
+        (self.awaiting_groups, self.wait) = (0, None);
+    }
+
+    /// Forgets the wait so far, because the log has had no room for the writes.
+    pub(crate) fn restart_wait(&mut self, now: Duration) {
+        self.wait.iter_mut().for_each(|wait| wait.since = now);
+    }
+
+    fn waited(&self, now: Duration) -> Duration {
+        self.wait.map_or(Duration::ZERO, |wait| now - wait.since)
+    }
+
+    /// Returns the flush time to report to the peers, unless it is short.
+    pub(super) fn report(&self, now: Duration) -> Option<Duration> {
+        let recent = self.last.iter().filter(|it| now < it.ended_at + REPORTED_FOR);
+        let latest = self.waited(now).max(self.last[0].time);
+        let time = recent.map(|it| it.time).fold(latest, Duration::max);
+        (time >= self.timeout / REPORTED_PARTS).then_some(time)
+    }
+
+    pub(super) fn is_stalled(&self, now: Duration) -> bool {
+        self.waited(now) > self.timeout
+    }
+
+    /// Returns whether a write of this group is not durable yet.
+    pub(crate) fn awaits(&self, group: usize) -> bool {
+        self.awaited[group].is_some()
+    }
+
+    pub(super) fn needs_watching(&self, now: Duration) -> bool {
+        self.wait.is_some() || self.slow_log(now).is_some()
+    }
+
+    pub(super) fn slow_log(&self, now: Duration) -> Option<SlowLog> {
+        let (waited, Flush { time, ended_at }) = (self.waited(now), self.last[0]);
+        let is_recent = || now - ended_at < self.timeout.saturating_mul(IDLE_TIMEOUTS);
+        (self.is_stalled(now) || time > self.timeout && is_recent()).then(|| {
+            let usual = self.last[..COMPARED_FLUSHES].iter().map(|it| it.time).min();
+            let for_one_write = waited.max(time) / FLUSHES_PER_WRITE_MAX;
+            SlowLog { waited, beaten_below: (usual.unwrap_or_default() / 2).max(for_one_write) }
+        })
+    }
+}

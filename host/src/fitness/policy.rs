@@ -1,0 +1,188 @@
+//! Decides whether a node takes writes, leads, and is ready. It has no clock and does no I/O.
+//!
+//! 1. Only a peer that is heard and has caught up can serve.
+//! 2. A node takes ordinary writes only if voters that can serve and have room form a quorum. A
+//!    follower cannot refuse what its leader has decided, so the others would otherwise fill its
+//!    reserve, and then not even a delete could be decided.
+//! 3. A node in trouble gives up its role and its readiness only if a quorum can do better without
+//!    it. Shared storage slows all nodes at once, and replicas fill their volumes together.
+//! 4. What has not passed after [`PATIENCE`] stall timeouts counts as lasting.
+
+use std::time::Duration;
+
+use quorate_replicator::{GroupStatus, NodeId};
+
+/// For how many stall timeouts a node waits for a flush, a checkpoint, a peer or a successor.
+pub(super) const PATIENCE: u32 = 30;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Shortage {
+    #[default]
+    None = 0,
+    /// It should end by itself, so writes wait.
+    Passing = 1,
+    /// Ordinary writes are refused.
+    Lasting = 2,
+}
+
+/// What a node knows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Facts<'a> {
+    pub(super) node: NodeId,
+    /// Its members are the voters.
+    pub(super) group: &'a GroupStatus,
+    pub(super) stall_timeout: Duration,
+    /// The node's own shortage, and for how long it has had any.
+    pub(super) shortage: Shortage,
+    pub(super) short_for: Duration,
+    /// For how long its own shortage, or that of its peers, has kept it from taking writes.
+    pub(super) full_for: Duration,
+    pub(super) slow_log: Option<SlowLog>,
+    /// The peers that it hears, and whose groups all run.
+    pub(super) peers: &'a [Peer],
+}
+
+/// A log whose writes take longer than the stall timeout.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlowLog {
+    /// How long the running flush has taken.
+    pub(super) waited: Duration,
+    /// A peer with shorter flushes is clearly faster.
+    pub(super) beaten_below: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Peer {
+    pub(super) node: NodeId,
+    pub(super) shortage: Shortage,
+    pub(super) flush_time: Duration,
+    /// Whether it stores nothing at the moment, because a flush takes so long.
+    pub(super) is_stalled: bool,
+    pub(super) is_behind: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    /// The shortage that the node reports to its peers.
+    pub(crate) own: Shortage,
+    /// The shortage that ordinary writes meet at this node.
+    pub(crate) writes: Shortage,
+    /// A peer whose lack of space leaves no quorum with room.
+    pub(crate) full_voter: Option<NodeId>,
+    /// The peers to hand over to, the fastest first.
+    pub(crate) successors: Vec<NodeId>,
+    /// Whether no hand-over has worked in time, so that a leader must step down.
+    pub(crate) must_step_down: bool,
+    pub(crate) is_out_of_space: bool,
+    /// Whether the node lacks space, and a quorum with room goes on without it. It then keeps the
+    /// room for a snapshot.
+    pub(crate) is_dispensable: bool,
+    /// Whether that has lasted. A group that cannot store its log then needs a snapshot.
+    pub(crate) is_left_behind: bool,
+    pub(crate) log: LogSpeed,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LogSpeed {
+    #[default]
+    Usual,
+    /// The node stays ready, because no quorum is much faster.
+    Slow,
+    /// A quorum is much faster.
+    Outpaced,
+    /// A flush does not end.
+    Hanging,
+}
+
+pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
+    let Facts { stall_timeout, short_for, slow_log, peers, .. } = *facts;
+    let patience = stall_timeout.saturating_mul(PATIENCE);
+    let after = |shortage, time| match shortage {
+        Shortage::Passing if time > patience => Shortage::Lasting,
+        shortage => shortage,
+    };
+    let own = after(facts.shortage, short_for);
+    let (of_quorum, full_voter) = facts.shortage_of_quorum(own);
+    let writes = own.max(after(of_quorum, facts.full_for));
+
+    let hangs = slow_log.is_some_and(|it| it.waited > patience);
+    let held_for = match own {
+        Shortage::Passing if short_for >= stall_timeout => short_for,
+        Shortage::Lasting => Duration::MAX,
+        _ => Duration::ZERO,
+    };
+    let is_faster = |peer: &Peer| slow_log.is_some_and(|it| peer.flush_time < it.beaten_below);
+    let is_better = |peer: &Peer| match peer.shortage {
+        _ if peer.is_behind => false,
+        Shortage::None => is_faster(peer) || peer.flush_time < held_for,
+        // It still decides deletes.
+        _ => is_faster(peer) && hangs,
+    };
+    let mut better = Vec::from_iter(peers.iter().filter(|peer| is_better(peer)));
+    if !facts.has_quorum(false, is_better) {
+        better.clear();
+    }
+    better.sort_by_key(|peer| (peer.shortage, peer.flush_time, peer.node));
+    let yields = !better.is_empty();
+    let is_dispensable = own != Shortage::None && facts.has_quorum(false, Peer::has_room);
+    Verdict {
+        own,
+        writes,
+        full_voter,
+        successors: better.iter().map(|peer| peer.node).collect(),
+        must_step_down: yields && (hangs || short_for > patience),
+        is_out_of_space: writes == Shortage::Lasting || yields && !held_for.is_zero(),
+        is_dispensable,
+        is_left_behind: is_dispensable && short_for > patience,
+        log: match slow_log {
+            None => LogSpeed::Usual,
+            Some(_) if yields => LogSpeed::Outpaced,
+            Some(_) if hangs => LogSpeed::Hanging,
+            Some(_) => LogSpeed::Slow,
+        },
+    }
+}
+
+impl Peer {
+    /// Returns a peer without any trouble.
+    pub(super) const fn new(node: NodeId) -> Self {
+        let (shortage, flush_time) = (Shortage::None, Duration::ZERO);
+        Self { node, shortage, flush_time, is_stalled: false, is_behind: false }
+    }
+
+    fn has_room(&self) -> bool {
+        self.shortage == Shortage::None && !self.is_stalled && !self.is_behind
+    }
+}
+
+impl Facts<'_> {
+    /// Returns whether the peers that `count` form a quorum, with this node or without it.
+    fn has_quorum(&self, with_self: bool, count: impl Fn(&Peer) -> bool) -> bool {
+        let is_up = |voter| match self.peers.iter().find(|peer| peer.node == voter) {
+            Some(peer) => count(peer),
+            None => with_self && voter == self.node,
+        };
+        self.group.failures_tolerated(is_up).is_some()
+    }
+
+    /// Returns the shortage of the quorum with the most room, and a peer that causes it.
+    fn shortage_of_quorum(&self, own: Shortage) -> (Shortage, Option<NodeId>) {
+        let is_short = |it: &&Peer| it.shortage != Shortage::None;
+        let voters = self.peers.iter().filter(|peer| self.group.members.contains(&peer.node));
+        let fullest = voters.filter(is_short).max_by_key(|it| it.shortage).map(|it| it.node);
+        // Without any quorum, space is not what writes lack.
+        if fullest.is_none()
+            || !self.has_quorum(true, |_| true)
+            || self.has_quorum(own == Shortage::None, Peer::has_room)
+        {
+            (Shortage::None, None)
+        } else if self.has_quorum(own != Shortage::Lasting, |it| it.shortage != Shortage::Lasting) {
+            (Shortage::Passing, fullest)
+        } else {
+            (Shortage::Lasting, fullest)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

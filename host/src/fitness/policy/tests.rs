@@ -1,0 +1,124 @@
+use quorate_replicator::{GroupId, Role};
+
+use super::*;
+
+/// Decides for the first of the `voters`, and describes all that is unusual in the verdict.
+///
+/// Each voter is a list of its troubles. A number says how many seconds a flush or a wait takes.
+fn verdict(voters: &str) -> String {
+    let voters = Vec::from_iter(voters.split(", "));
+    let time = |voter: &str, trouble: &str| {
+        let seconds = voter.split(' ').find_map(|it| it.strip_prefix(trouble))?;
+        Some(Duration::from_secs(seconds.parse().unwrap_or(0)))
+    };
+    let shortage = |voter: &str| match (time(voter, "full"), time(voter, "waits")) {
+        (Some(time), _) => (Shortage::Lasting, time),
+        (_, Some(time)) => (Shortage::Passing, time),
+        _ => (Shortage::None, Duration::ZERO),
+    };
+    let mut group = GroupStatus::new(GroupId::new(0), Role::Leader);
+    group.members = (1..=voters.len() as u64).map(NodeId::new).collect();
+    let heard = group.members.iter().zip(&voters).skip(1).filter(|(_, it)| **it != "dead");
+    let peers = Vec::from_iter(heard.map(|(node, voter)| Peer {
+        node: *node,
+        shortage: shortage(voter).0,
+        flush_time: time(voter, "flush").unwrap_or_default(),
+        is_stalled: voter.contains("stalled"),
+        is_behind: voter.contains("behind"),
+    }));
+    let (own, short_for) = shortage(voters[0]);
+    let verdict = decide(&Facts {
+        node: NodeId::new(1),
+        group: &group,
+        stall_timeout: Duration::from_secs(1),
+        shortage: own,
+        short_for,
+        full_for: time(voters[0], "held").unwrap_or(short_for),
+        slow_log: time(voters[0], "flush").map(|it| SlowLog { waited: it, beaten_below: it / 2 }),
+        peers: &peers,
+    });
+    let successors = Vec::from_iter(verdict.successors.iter().map(NodeId::to_string)).join(" ");
+    let words = [
+        (verdict.writes == Shortage::Passing).then(|| "holds".into()),
+        (verdict.writes == Shortage::Lasting).then(|| "refuses".into()),
+        verdict.full_voter.map(|voter| format!("for {voter}")),
+        verdict.is_out_of_space.then(|| "out of space".into()),
+        (verdict.log != LogSpeed::Usual).then(|| format!("{:?}", verdict.log).to_lowercase()),
+        (!successors.is_empty()).then(|| format!("yields to {successors}")),
+        verdict.must_step_down.then(|| "steps down".into()),
+        verdict.is_left_behind.then(|| "left behind".into()),
+    ];
+    Vec::from_iter(words.into_iter().flatten()).join(", ")
+}
+
+#[track_caller]
+fn check(table: &[(&str, &str)]) {
+    for (voters, expected) in table {
+        assert_eq!(verdict(voters), *expected, "{voters}");
+    }
+}
+
+#[test]
+fn writes_need_a_quorum_that_has_room_and_can_serve() {
+    check(&[
+        ("ok, ok, ok", ""),
+        ("ok, ok, full", ""),
+        ("ok, flush5, full", ""),
+        ("ok, dead, behind", ""),
+        ("ok, full, full", "refuses, for n3, out of space"),
+        ("ok, dead, full", "refuses, for n3, out of space"),
+        ("ok, waits, full", "holds, for n3"),
+        ("ok, dead, waits", "holds, for n3"),
+        ("ok, flush5 stalled, full", "holds, for n3"),
+        ("ok, behind, full", "holds, for n3"),
+        ("ok, ok, ok, full, dead", ""),
+        ("ok, ok, dead, full, dead", "refuses, for n4, out of space"),
+        ("ok, full, dead, dead, dead", ""),
+        ("full", "refuses, out of space"),
+        ("waits5", "holds"),
+    ]);
+}
+
+#[test]
+fn node_without_room_yields_only_to_a_quorum_with_room() {
+    check(&[
+        ("full, ok, ok", "refuses, out of space, yields to n2 n3"),
+        ("full, flush9, flush4", "refuses, out of space, yields to n3 n2"),
+        ("full, ok, dead", "refuses, out of space"),
+        ("full, ok, behind", "refuses, out of space"),
+        ("full, ok, full", "refuses, for n3, out of space"),
+        ("waits, ok, ok", "holds"),
+        ("waits1, ok, ok", "holds, out of space, yields to n2 n3"),
+        ("waits2, flush5, ok", "holds"),
+        ("waits5, waits, ok", "holds, for n2"),
+    ]);
+}
+
+#[test]
+fn slow_node_yields_only_to_a_faster_quorum() {
+    check(&[
+        ("flush4, ok, flush1", "outpaced, yields to n2 n3"),
+        ("flush4, ok, flush3", "slow"),
+        ("flush4, ok, dead", "slow"),
+        ("flush4, ok, behind", "slow"),
+        ("flush4, ok, full", "slow"),
+        ("flush4, ok", "slow"),
+        ("flush4, dead, ok, ok, ok", "outpaced, yields to n3 n4 n5"),
+        ("flush4 waits, ok, ok", "holds, outpaced, yields to n2 n3"),
+    ]);
+}
+
+#[test]
+fn every_wait_has_a_deadline() {
+    check(&[
+        ("waits30", "holds"),
+        ("waits31", "refuses, out of space"),
+        ("held31, behind, full", "refuses, for n3, out of space"),
+        ("held31, waits, waits", "refuses, for n3, out of space"),
+        ("full31, ok, ok", "refuses, out of space, yields to n2 n3, steps down, left behind"),
+        ("full31, ok, dead", "refuses, out of space"),
+        ("flush31", "hanging"),
+        ("flush31, ok, dead", "hanging"),
+        ("flush31, full, ok", "outpaced, yields to n3 n2, steps down"),
+    ]);
+}

@@ -1,0 +1,85 @@
+//! What a node tells its peers with each heartbeat, unless all is well.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_replicator::NodeId;
+
+use super::policy::Shortage;
+
+// These begin the messages. Older programs drop an unknown one as a packet of an unknown version.
+const ROOM: &[u8] = b"room";
+const FLUSHES: &[u8] = b"flushes";
+const STALLED: &[u8] = b"stalled";
+const BEHIND: &[u8] = b"behind";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    Shortage(Shortage),
+    /// The longest of the sender's recent flushes.
+    Flushes(Duration),
+    /// The sender's running flush has exceeded the stall timeout.
+    Stalled,
+    /// This node lags in a group. Under Raft, only the leader of the group can see that.
+    Behind(NodeId),
+    /// A group of the sender has stopped. A packet of that group says so.
+    Stopped,
+}
+
+impl Trouble {
+    pub(crate) fn encode(self) -> Option<Bytes> {
+        let message = match self {
+            Self::Shortage(shortage) => [ROOM, &[shortage as u8]].concat(),
+            Self::Flushes(time) => {
+                let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+                [FLUSHES, &ms.to_le_bytes()].concat()
+            }
+            Self::Stalled => STALLED.into(),
+            Self::Behind(node) => [BEHIND, &node.number().to_le_bytes()].concat(),
+            Self::Stopped => return None,
+        };
+        Some(message.into())
+    }
+
+    /// Returns `None` for any other message.
+    pub(crate) fn decode(message: &[u8]) -> Option<Self> {
+        if message.starts_with(STALLED) {
+            return Some(Self::Stalled);
+        }
+        if let Some([number, ..]) = message.strip_prefix(ROOM) {
+            let all = [Shortage::None, Shortage::Passing, Shortage::Lasting];
+            return all.into_iter().find(|it| *it as u8 == *number).map(Self::Shortage);
+        }
+        let number = |start| Some(u64::from_le_bytes(*message.strip_prefix(start)?.first_chunk()?));
+        let flushes = number(FLUSHES).map(|ms| Self::Flushes(Duration::from_millis(ms)));
+        flushes.or_else(|| number(BEHIND).map(|node| Self::Behind(NodeId::new(node))))
+    }
+
+    /// Returns whether this report makes an `earlier` one of the same sender obsolete.
+    pub(super) fn replaces(self, earlier: Self) -> bool {
+        match (self, earlier) {
+            (Self::Shortage(_), Self::Shortage(_)) | (Self::Flushes(_), Self::Flushes(_)) => true,
+            _ => self == earlier,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Release 0.1.5 sends and reads the first two.
+    #[test]
+    fn messages_keep_their_bytes() {
+        for (trouble, bytes) in [
+            (Trouble::Shortage(Shortage::Lasting), &b"room\x02"[..]),
+            (Trouble::Flushes(Duration::from_millis(258)), b"flushes\x02\x01\0\0\0\0\0\0"),
+            (Trouble::Stalled, b"stalled"),
+            (Trouble::Behind(NodeId::new(3)), b"behind\x03\0\0\0\0\0\0\0"),
+        ] {
+            assert_eq!(trouble.encode().unwrap(), bytes);
+            assert_eq!(Trouble::decode(bytes), Some(trouble));
+        }
+        assert_eq!(Trouble::decode(b"room\x03").or_else(|| Trouble::decode(b"behind")), None);
+    }
+}
