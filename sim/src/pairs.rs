@@ -1,4 +1,4 @@
-//! Simulates whole nodes that have two troubles at once, on the volumes of [`crate::volumes`].
+//! Simulates whole nodes that have two troubles at once, on volumes at 1/64 of the default sizes.
 //!
 //! What must hold depends on the best quorum that is left:
 //!
@@ -22,6 +22,8 @@ use crate::volumes::{scale_down, volume_bytes};
 use crate::whole_nodes::ledger::Program;
 use crate::whole_nodes::{Cluster, PATIENCE};
 
+const SEGMENT_BYTES: u64 = 256 << 10;
+
 const FAST: Duration = Duration::from_millis(1);
 const HANGING: Duration = Duration::from_secs(1 << 20);
 
@@ -33,7 +35,7 @@ const TROUBLED_WITHIN: Duration = Duration::from_secs(120);
 const PHASE: Duration = Duration::from_secs(60);
 
 /// How many times more state the other nodes have room for than a node that is short of space.
-const ROOMY_FACTOR: u64 = 8;
+const ROOMY_FACTOR: u64 = 12;
 
 /// What a node can do for a quorum, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,20 +113,20 @@ pub fn run_pairs(
     in_paused_time(async {
         let sizes: &[_] = if driver == Driver::Raft { &[3, 3, 3, 5] } else { &[4] };
         let mut cluster = Cluster::draw_among(driver, sizes, &[1, 1, 1, 2], seed, trace);
-        scale_down(&mut cluster);
+        scale_down(&mut cluster, SEGMENT_BYTES);
         let kinds = [(); 2].map(|()| Trouble::ALL[cluster.rng.usize(..Trouble::ALL.len())]);
         let has = |trouble| kinds.iter().any(|it| it.0 == trouble);
-        let state_bytes = cluster.rng.u64(32 << 10..96 << 10);
+        let state_bytes = cluster.rng.u64(128 << 10..256 << 10);
         let small_bytes = volume_bytes(&cluster, 8, state_bytes);
         let room = if has(Trouble::ShortOfSpace) { ROOMY_FACTOR } else { 1 };
-        let usual_bytes = volume_bytes(&cluster, 8, room * state_bytes);
+        let usual_bytes = small_bytes.max(volume_bytes(&cluster, 5, room * state_bytes));
         if has(Trouble::Snapshot) {
             cluster.host.snapshots.bytes_per_second = Some(state_bytes / 5);
         }
         for id in &cluster.ids {
             cluster.disks.entry(*id).insert_entry(SimDisk::new(seed)).get().set_volume(usual_bytes);
         }
-        let writer = Writer::new(&mut cluster, false);
+        let writer = Writer::new(&mut cluster, &[15_000, 24_000]);
         let (troubles, backups) = Default::default();
         let mut run = Run { writer, troubles, fitting_keys: 0, small_bytes, usual_bytes, backups };
         let outcome = run.episode(kinds, state_bytes).await;
@@ -155,15 +157,27 @@ impl Run<'_, '_> {
         self.fitting_keys = self.writer.keys();
 
         self.begin(drawn[0]).await?;
-        let head_start = self.writer.cluster.rng.u64(..3) * self.usual_bytes / 2;
+        // Both small volumes exist already, so the state must not grow for only one of them.
+        let halves_max = if drawn.iter().all(|it| it.service == Service::Short) { 0 } else { 2 };
+        let head_start = self.writer.cluster.rng.u64(..=halves_max) * self.bytes_to_feel() / 2;
         self.write(head_start).await?;
         self.begin(drawn[1]).await?;
-        self.write(3 * self.usual_bytes / 2).await?;
+        self.write(self.bytes_to_feel()).await?;
         if self.quorum_service() == Service::Short {
             self.delete_added_keys().await?;
             self.write(self.small_bytes / 8).await?;
         }
         self.recover().await
+    }
+
+    /// Returns how much a client must write until the troubles have their full effect.
+    fn bytes_to_feel(&self) -> u64 {
+        let bytes = |drawn: &Drawn| match drawn.trouble {
+            Trouble::SlowCheckpoint | Trouble::HungCheckpoint | Trouble::Backup => self.usual_bytes,
+            Trouble::ShortOfSpace => self.small_bytes,
+            _ => self.small_bytes / 4,
+        };
+        self.troubles.iter().map(bytes).max().unwrap_or(0)
     }
 
     async fn begin(&mut self, mut drawn: Drawn) -> Checked {
@@ -196,7 +210,7 @@ impl Run<'_, '_> {
             Trouble::Snapshot => {
                 cluster.crash(id).await;
                 self.troubles.push(Drawn { service: Service::None, ..drawn });
-                self.write(self.small_bytes).await?;
+                self.write(self.small_bytes / 2).await?;
                 self.troubles.pop();
                 self.writer.cluster.start(id, Program::Usual).await?;
             }
@@ -295,13 +309,22 @@ impl Run<'_, '_> {
             let is_ready = |it: &Cluster<'_>| {
                 it.running.values().any(|node| node.backend.health() == Health::Ready)
             };
-            self.writer.cluster.until("no node is ready", is_ready).await?;
+            let waited = self.writer.cluster.until("no node is ready", is_ready).await;
+            waited.or_else(|_| violation(format!("no node is ready{}", self.writer.disks())))?;
         }
         Ok(true)
     }
 
     async fn delete_added_keys(&mut self) -> Checked {
         self.choose_nodes();
+        // A node that the others have left behind answers nothing.
+        let cluster = &*self.writer.cluster;
+        let applied = |id: &NodeId| cluster.status(*id).applied;
+        let latest = cluster.running.keys().map(applied).max().unwrap_or(0);
+        let behind = Vec::from_iter(cluster.running.keys().filter(|id| applied(id) + 16 < latest));
+        if behind.len() + self.writer.avoided.len() < cluster.ids.len() {
+            self.writer.avoided.extend(behind);
+        }
         // An attempt with an unknown outcome may have added one more.
         for key in self.fitting_keys..=self.writer.keys() {
             if !self.writer.insist(key, None, TROUBLED_WITHIN).await {
@@ -309,7 +332,7 @@ impl Run<'_, '_> {
             }
         }
         self.troubles.retain(|it| it.trouble != Trouble::ShortOfSpace);
-        let (key, _) = (self.writer.any_key(), self.choose_nodes());
+        let key = self.writer.any_key();
         match self.writer.insist(key, Some(2), TROUBLED_WITHIN).await {
             true => Ok(()),
             false => violation(format!("deletes free no space{}", self.writer.disks())),
@@ -335,7 +358,10 @@ impl Run<'_, '_> {
             self.delete_added_keys().await?;
         }
         let is_ready = self.writer.cluster.until_ready().await;
-        is_ready.or_else(|it| violation(format!("{}{}", it.what, self.writer.disks())))?;
+        is_ready.or_else(|it| {
+            let cause = it.what.split(';').next().unwrap_or_default();
+            violation(format!("{cause}{}", self.writer.disks()))
+        })?;
         self.writer.check().await
     }
 }

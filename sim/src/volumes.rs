@@ -2,7 +2,7 @@
 //!
 //! 1. No acknowledged write is lost, and retained log stays unless it may be trimmed.
 //! 2. A node refuses writes before its state outgrows the volumes of a quorum, and still takes
-//!    deletes.
+//!    deletes, which free it.
 //! 3. Without other writers, no write to the disk fails for lack of space.
 //! 4. No peer and no backup makes a node refuse a write.
 //! 5. With ample space, the checkpoints have the same indexes as on a disk of unknown size.
@@ -29,11 +29,8 @@ const SEGMENT_BYTES: u64 = 32 << 10;
 /// What the frames of a record may take, beside its headers.
 const RECORD_BYTES_MAX: usize = 13 << 10;
 
-/// The fixed part of the manual's rule for the size of a volume.
-const BASE_BYTES: u64 = 25 * SEGMENT_BYTES / 2;
-
 /// The pages of a small checkpoint do not scale down.
-const GROUP_BYTES: u64 = 220 << 10;
+const GROUP_BYTES: u64 = 256 << 10;
 
 /// The file of another program on the volume.
 const OTHER_FILE: &str = "other";
@@ -54,14 +51,23 @@ enum Case {
     EndlessRetention,
     /// Another program fills the volumes.
     OtherProgram,
+    /// Another program fills the volumes for good, when the logs have their least size.
+    LeastLog,
     AmpleSpace,
 }
 
 impl Case {
     fn of(driver: Driver, seed: u64) -> Self {
         use Case::*;
-        let alone =
-            [SmallWrites, StuckBackup, GrowingState, EndlessRetention, OtherProgram, AmpleSpace];
+        let alone = [
+            SmallWrites,
+            StuckBackup,
+            GrowingState,
+            EndlessRetention,
+            OtherProgram,
+            LeastLog,
+            AmpleSpace,
+        ];
         let peers: &[_] = if driver == Driver::Local { &[] } else { &[StuckPeer, SlowPeer] };
         let cases = [&alone, peers].concat();
         cases[seed as usize % cases.len()]
@@ -76,6 +82,7 @@ impl Case {
             Self::GrowingState => "growing states",
             Self::EndlessRetention => "runs that retain everything",
             Self::OtherProgram => "volumes that another program fills",
+            Self::LeastLog => "full volumes with the least log",
             Self::AmpleSpace => "runs with ample space",
         }
     }
@@ -127,38 +134,43 @@ fn run(
         }
         cluster.record(case.name());
         cluster.log(&format!("the state has {state_bytes} bytes, and each volume {volume}"));
-        let mut writer = Writer::new(&mut cluster, case == Case::SmallWrites);
+        let sizes: &[_] =
+            if case == Case::SmallWrites { &[400] } else { &[1000, 2100, 3000, 4200] };
+        let mut writer = Writer::new(&mut cluster, sizes);
         let outcome = episode(&mut writer, case, state_bytes, volume).await;
         let indexes = writer.checkpoints;
         Ok((cluster.end(outcome).await?, indexes))
     })
 }
 
-/// Scales the settings of a cluster down to the volumes.
-pub(crate) fn scale_down(cluster: &mut Cluster<'_>) {
+/// Scales the settings of a cluster down to segments of this size.
+pub(crate) fn scale_down(cluster: &mut Cluster<'_>, segment_bytes: u64) {
     (cluster.has_databases, cluster.is_idle) = (false, true);
-    cluster.raft.append_bytes_max /= 512;
-    cluster.limits.changes_bytes_max /= 512;
-    let Cluster { host, rng, ids, .. } = cluster;
-    (host.log.segment_bytes, host.log.pinned_bytes_max) = (SEGMENT_BYTES, 64 * SEGMENT_BYTES);
-    // The largest batch is no setting. What all nodes have in flight must fit into one record.
-    host.bytes_in_flight_max = RECORD_BYTES_MAX / ids.len();
-    host.checkpoint.log_bytes = 4 * SEGMENT_BYTES;
-    host.checkpoint_log_bytes_max = 32 * SEGMENT_BYTES;
+    let divisor = ((16 << 20) / segment_bytes) as usize;
+    cluster.raft.append_bytes_max /= divisor;
+    cluster.raft.inflight_bytes /= divisor;
+    cluster.limits.changes_bytes_max /= divisor as u64;
+    let Cluster { host, rng, .. } = cluster;
+    (host.log.segment_bytes, host.log.pinned_bytes_max) = (segment_bytes, 64 * segment_bytes);
+    host.checkpoint.log_bytes = 4 * segment_bytes;
+    host.checkpoint_log_bytes_max = 32 * segment_bytes;
     // A large state leaves out the timed checkpoints.
     host.checkpoint.interval = Duration::from_secs(if rng.bool() { 1 << 20 } else { 8 });
-    host.snapshots.free_bytes_min = SEGMENT_BYTES;
-    host.retain = Retain { bytes: 4 * SEGMENT_BYTES, age: Duration::ZERO };
+    host.snapshots.free_bytes_min = segment_bytes;
+    host.retain = Retain { bytes: 4 * segment_bytes, age: Duration::ZERO };
 }
 
 /// Returns the size of a volume by the manual's rule, with `factor` times the state.
 pub(crate) fn volume_bytes(cluster: &Cluster<'_>, factor: u64, state_bytes: u64) -> u64 {
-    BASE_BYTES + u64::from(cluster.host.groups) * GROUP_BYTES + factor * state_bytes
+    let base = 25 * cluster.host.log.segment_bytes / 2;
+    base + u64::from(cluster.host.groups) * GROUP_BYTES + factor * state_bytes
 }
 
 /// Returns the size of each volume.
 fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
-    scale_down(cluster);
+    scale_down(cluster, SEGMENT_BYTES);
+    // The largest batch is no setting. What all nodes have in flight must fit into one record.
+    cluster.host.bytes_in_flight_max = RECORD_BYTES_MAX / cluster.ids.len();
     // The rule of earlier releases allowed five times the state.
     let factor = if cluster.rng.bool() { 8 } else { 5 };
     let mut volume = volume_bytes(cluster, factor, state_bytes);
@@ -173,6 +185,11 @@ fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
             (host.trim_on_low_space, host.retain.bytes) = (false, u64::MAX);
             // The log of the first writes must fit, too.
             volume += state_bytes;
+        }
+        // A checkpoint must fit into the room of a spare, and its pages do not scale down.
+        Case::LeastLog => {
+            host.log.segment_bytes *= 32;
+            volume += 4 * host.log.segment_bytes;
         }
         Case::AmpleSpace => volume = 1 << 30,
         _ => {}
@@ -215,7 +232,7 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
             writer.write_until_refused(volume, true).await?;
             let id = writer.cluster.any_running();
             writer.cluster.start(id, Program::Usual).await?;
-            writer.delete_half().await?;
+            writer.delete(2).await?;
         }
         Case::EndlessRetention => {
             writer.write_until_refused(volume, false).await?;
@@ -225,6 +242,15 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
             }
             writer.cluster.host.trim_on_low_space = true;
             writer.cluster.start_all(Program::Usual).await?;
+        }
+        Case::LeastLog => {
+            disturbed.clone_from(&writer.cluster.ids);
+            disturbed.iter().for_each(|id| fill(&writer.cluster.disks[id], 0));
+            writer.cluster.run_for(2000).await?;
+            writer.delete(20).await?;
+            if !writer.try_to_overwrite(2 * writer.cluster.host.log.segment_bytes).await {
+                return violation(format!("deletes free no space{}", writer.disks()));
+            }
         }
         Case::OtherProgram => {
             disturbed.clone_from(&writer.cluster.ids);
@@ -258,7 +284,7 @@ async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId]) -> Checked {
     // A node measures its disk once a second, and has just given back the file of its snapshot.
     writer.cluster.run_for(2000).await?;
     writer.avoided.clear();
-    writer.overwrite_with_power_cuts(BASE_BYTES).await?;
+    writer.overwrite_with_power_cuts(12 * SEGMENT_BYTES).await?;
     writer.check().await?;
     let mut disks = writer.cluster.disks.iter();
     match disks.find(|(id, disk)| !disturbed.contains(id) && disk.times_full() > 0) {
@@ -268,7 +294,7 @@ async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId]) -> Checked {
 }
 
 /// Lets another program take all but `left` bytes of the free space.
-pub(crate) fn fill(disk: &SimDisk, left: u64) {
+fn fill(disk: &SimDisk, left: u64) {
     let bytes = disk.free_bytes().expect("it is a volume").saturating_sub(left) / 4096 * 4096;
     let file = disk.open(OTHER_FILE, OpenMode::Create).expect("the disk works");
     let stored = file.write_at(0, &vec![0; bytes as usize]).and_then(|()| file.sync());

@@ -41,11 +41,12 @@ pub(crate) enum Outcome {
 }
 
 impl<'a, 'b> Writer<'a, 'b> {
-    pub(crate) fn new(cluster: &'a mut Cluster<'b>, has_small_values: bool) -> Self {
-        let fits = |bytes: &usize| bytes + KEY_BYTES as usize <= cluster.host.bytes_in_flight_max;
-        let sizes = Vec::from_iter([1000, 2100, 3000, 4200].into_iter().filter(fits));
-        let value_bytes =
-            if has_small_values { 400 } else { sizes[cluster.rng.usize(..sizes.len())] };
+    /// Draws the size of all values among the `sizes` that the cluster takes.
+    pub(crate) fn new(cluster: &'a mut Cluster<'b>, sizes: &[usize]) -> Self {
+        let fits =
+            |bytes: &&usize| **bytes + KEY_BYTES as usize <= cluster.host.bytes_in_flight_max;
+        let sizes = Vec::from_iter(sizes.iter().filter(fits));
+        let value_bytes = *sizes[cluster.rng.usize(..sizes.len())];
         let (avoided, checkpoints, values, unknown) = Default::default();
         let within = Duration::from_secs(5);
         Self { cluster, avoided, within, checkpoints, value_bytes, values, unknown }
@@ -92,7 +93,7 @@ impl<'a, 'b> Writer<'a, 'b> {
             self.values.insert(key, value);
             return Outcome::Accepted;
         };
-        self.cluster.log(&format!("a write at {id} fails as {:?}", error.kind()));
+        self.cluster.log(&format!("a write at {id} fails: {error}"));
         self.unknown.extend(error.may_commit().then_some(key));
         sleep(Duration::from_millis(200)).await;
         if error.kind() == ErrorKind::Full { Outcome::DiskFull } else { Outcome::Failed }
@@ -133,7 +134,15 @@ impl<'a, 'b> Writer<'a, 'b> {
             let (health, metrics) = (node.backend.health(), node.backend.admin().metrics());
             let space = metrics.space;
             let (log, free) = (metrics.log_bytes, metrics.disk_free_bytes.unwrap_or_default());
-            format!("; {id} has {log} bytes of log and {free} free, {space:?}, and is {health}")
+            let groups = node.backend.status().groups.into_iter().map(|it| {
+                let notes = Vec::from_iter(it.peers.iter().map(|it| (it.matched, &it.note)));
+                let indexes = [it.log_first, it.checkpoint, it.applied, it.committed];
+                format!("{indexes:?} under {:?} with {notes:?}", it.leader)
+            });
+            format!(
+                "; {id} has {log} bytes of log and {free} free, {space:?}, is at {}, and is {health}",
+                Vec::from_iter(groups).join(" and ")
+            )
         });
         nodes.collect()
     }
@@ -183,14 +192,15 @@ impl<'a, 'b> Writer<'a, 'b> {
         self.overwrite(bytes - first).await
     }
 
-    /// Like [`overwrite`](Self::overwrite), but gives up at a lasting refusal.
-    pub(crate) async fn try_to_overwrite(&mut self, bytes: u64) {
+    /// Like [`overwrite`](Self::overwrite), but returns `false` at a lasting refusal.
+    pub(crate) async fn try_to_overwrite(&mut self, bytes: u64) -> bool {
         for _ in 0..bytes / self.log_bytes_of_write() {
             let key = self.any_key();
             if !self.insist(key, Some(1), LASTING).await {
-                return;
+                return false;
             }
         }
+        true
     }
 
     /// Writes new or existing keys until the refusal lasts, which must come within `bytes_max`.
@@ -205,10 +215,11 @@ impl<'a, 'b> Writer<'a, 'b> {
         violation(format!("the nodes take more than fits{}", self.disks()))
     }
 
-    pub(crate) async fn delete_half(&mut self) -> Checked {
+    /// Deletes adjacent keys, and keeps one in `parts`.
+    pub(crate) async fn delete(&mut self, parts: usize) -> Checked {
         let mut keys = Vec::from_iter(self.values.keys().copied());
         keys.sort_by_key(|key| Self::name(*key));
-        for key in &keys[..keys.len() / 2] {
+        for key in &keys[..keys.len() - keys.len().div_ceil(parts)] {
             if !self.insist(*key, None, PATIENCE).await {
                 return violation(format!("a delete is refused{}", self.disks()));
             }
