@@ -126,7 +126,7 @@ pub fn run_pairs(
         for id in &cluster.ids {
             cluster.disks.entry(*id).insert_entry(SimDisk::new(seed)).get().set_volume(usual_bytes);
         }
-        let writer = Writer::new(&mut cluster, &[15_000, 24_000]);
+        let writer = Writer::new(&mut cluster, &[20_000, 24_000]);
         let (troubles, backups) = Default::default();
         let mut run = Run { writer, troubles, fitting_keys: 0, small_bytes, usual_bytes, backups };
         let outcome = run.episode(kinds, state_bytes).await;
@@ -294,6 +294,7 @@ impl Run<'_, '_> {
             match self.writer.attempt(key, Some(1)).await {
                 Outcome::Accepted => break,
                 Outcome::DiskFull if service >= Service::Short => refusals += 1,
+                Outcome::Refused if service == Service::Filling => refusals += 1,
                 _ => {}
             }
             if refusals == 10 {

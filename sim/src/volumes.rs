@@ -26,9 +26,6 @@ use crate::whole_nodes::{Cluster, PATIENCE};
 
 const SEGMENT_BYTES: u64 = 32 << 10;
 
-/// What the frames of a record may take, beside its headers.
-const RECORD_BYTES_MAX: usize = 13 << 10;
-
 /// The pages of a small checkpoint do not scale down.
 const GROUP_BYTES: u64 = 256 << 10;
 
@@ -150,7 +147,10 @@ pub(crate) fn scale_down(cluster: &mut Cluster<'_>, segment_bytes: u64) {
     cluster.raft.append_bytes_max /= divisor;
     cluster.raft.inflight_bytes /= divisor;
     cluster.limits.changes_bytes_max /= divisor as u64;
-    let Cluster { host, rng, .. } = cluster;
+    let Cluster { host, rng, ids, .. } = cluster;
+    // The largest batch is no setting. What all nodes have in flight must fit into one record,
+    // which has half a segment, less its headers.
+    host.bytes_in_flight_max = (segment_bytes as usize / 2 - (3 << 10)) / ids.len();
     (host.log.segment_bytes, host.log.pinned_bytes_max) = (segment_bytes, 64 * segment_bytes);
     host.checkpoint.log_bytes = 4 * segment_bytes;
     host.checkpoint_log_bytes_max = 32 * segment_bytes;
@@ -169,8 +169,6 @@ pub(crate) fn volume_bytes(cluster: &Cluster<'_>, factor: u64, state_bytes: u64)
 /// Returns the size of each volume.
 fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
     scale_down(cluster, SEGMENT_BYTES);
-    // The largest batch is no setting. What all nodes have in flight must fit into one record.
-    cluster.host.bytes_in_flight_max = RECORD_BYTES_MAX / cluster.ids.len();
     // The rule of earlier releases allowed five times the state.
     let factor = if cluster.rng.bool() { 8 } else { 5 };
     let mut volume = volume_bytes(cluster, factor, state_bytes);

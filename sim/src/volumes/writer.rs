@@ -36,6 +36,8 @@ pub(crate) struct Writer<'a, 'b> {
 pub(crate) enum Outcome {
     Accepted,
     DiskFull,
+    /// Another refusal, as of a node that still has earlier writes in flight.
+    Refused,
     /// Any other error, such as a timeout during an election.
     Failed,
 }
@@ -96,7 +98,11 @@ impl<'a, 'b> Writer<'a, 'b> {
         self.cluster.log(&format!("a write at {id} fails: {error}"));
         self.unknown.extend(error.may_commit().then_some(key));
         sleep(Duration::from_millis(200)).await;
-        if error.kind() == ErrorKind::Full { Outcome::DiskFull } else { Outcome::Failed }
+        match error.kind() {
+            ErrorKind::Full => Outcome::DiskFull,
+            _ if error.may_commit() => Outcome::Failed,
+            _ => Outcome::Refused,
+        }
     }
 
     /// Repeats a write until it is accepted. Returns `false` if that takes `patience`.
@@ -116,7 +122,7 @@ impl<'a, 'b> Writer<'a, 'b> {
         loop {
             match self.attempt(key, Some(value)).await {
                 Outcome::Accepted => break,
-                Outcome::Failed if Instant::now() < end => {}
+                Outcome::Failed | Outcome::Refused if Instant::now() < end => {}
                 outcome => {
                     return violation(format!("a write ends as {outcome:?}{}", self.disks()));
                 }
