@@ -50,7 +50,6 @@ pub(crate) struct Fitness {
     /// Since when the node takes no ordinary writes.
     full_since: Option<Duration>,
     out_of_space_until: Duration,
-    dispensable_until: Duration,
     /// The troubles that peers have reported, each with its sender and time.
     reports: Vec<(NodeId, Trouble, Duration)>,
     /// The peers that this node sees lagging.
@@ -70,7 +69,6 @@ impl Fitness {
             shortage: None,
             full_since: None,
             out_of_space_until: Duration::ZERO,
-            dispensable_until: Duration::ZERO,
             reports: Vec::new(),
             behind: BTreeSet::new(),
             verdict: Verdict::default(),
@@ -166,12 +164,8 @@ impl Fitness {
             self.out_of_space_until = now + SETTLE_TIME;
         }
         verdict.is_out_of_space = now < self.out_of_space_until;
-        // A peer that waits for a moment must not make this node spend its reserve.
-        if verdict.is_dispensable {
-            self.dispensable_until =
-                now.saturating_add(self.stall_timeout.saturating_mul(policy::PATIENCE));
-        }
-        verdict.is_dispensable = self.shortage.is_some() && now < self.dispensable_until;
+        // Once the peers have gone ahead, the state may be far too large for this node.
+        verdict.is_dispensable |= self.verdict.is_dispensable && self.shortage.is_some();
         std::mem::replace(&mut self.verdict, verdict)
     }
 

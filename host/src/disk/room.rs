@@ -89,7 +89,6 @@ impl Room {
             log: log.usage(),
             may_trim_retained: config.trim_on_low_space,
             is_backup_running: false,
-            is_dispensable: false,
             snapshot_lacks: 0,
         };
         let room = Self {
@@ -115,9 +114,7 @@ impl Room {
 
     /// Sets whether the node keeps its reserve, rather than fill the disk with a state that is too
     /// large. It needs that room for a snapshot once the state has shrunk.
-    pub(crate) fn keep_reserve(&mut self, keeps: bool) {
-        self.volume.is_dispensable = keeps;
-        self.expire();
+    pub(crate) fn keep_reserve(&self, keeps: bool) {
         let stores = self.stores.iter().filter_map(Weak::upgrade);
         stores.for_each(|store| store.require_reserve(keeps));
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate_replicator::{GroupStatus, NodeId};
 
 /// For how many stall timeouts a node waits for a flush, a checkpoint, a peer or a successor.
-pub(super) const PATIENCE: u32 = 30;
+const PATIENCE: u32 = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shortage {

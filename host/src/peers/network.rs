@@ -172,6 +172,10 @@ impl Network {
         self.snapshots.send(group_id(group), to, index, head);
     }
 
+    pub(crate) fn has_staged_snapshot(&self, group: usize) -> bool {
+        self.snapshots.has_staged(group_id(group))
+    }
+
     /// See [`Snapshots::await_without_room`].
     pub(crate) fn await_snapshot(&self, group: usize) {
         self.snapshots.await_without_room(group_id(group));

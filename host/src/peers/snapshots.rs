@@ -50,6 +50,7 @@ use tokio::runtime::Handle;
 
 pub use config::SnapshotsConfig;
 use group_side::GroupSide;
+use incoming::Incoming;
 pub use progress::{SnapshotDirection, SnapshotProgress};
 pub use report::{OnSnapshot, SnapshotReport};
 use shared::Shared;
@@ -85,6 +86,12 @@ impl Snapshots {
         if let Ok(side) = self.shared.group(group) {
             side.is_state_lost.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Returns whether a complete snapshot of the group is not installed yet.
+    pub(crate) fn has_staged(&self, group: GroupId) -> bool {
+        let side = self.shared.group(group);
+        side.is_ok_and(|it| matches!(*it.incoming(), Incoming::Staged(_) | Incoming::Installing(_)))
     }
 
     /// Like [`lose_state`](Self::lose_state), for a group that is out of space. Its snapshot may

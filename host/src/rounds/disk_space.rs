@@ -42,7 +42,7 @@ impl Rounds {
     /// Keeps room for snapshots while the peers go on without this node, and gets them once it is
     /// left behind. Its way through the log may lead through a state that its disk cannot hold.
     pub(super) fn follow_verdict_on_space(&mut self, before: &Verdict) {
-        let (Some(room), Some(network)) = (&mut self.room, &self.network) else { return };
+        let (Some(room), Some(network)) = (&self.room, &self.network) else { return };
         let Verdict { is_dispensable, is_left_behind, .. } = self.fitness.verdict;
         if is_dispensable != before.is_dispensable {
             room.keep_reserve(is_dispensable);
@@ -53,7 +53,9 @@ impl Rounds {
         let is_log_full = self.files.log.is_full();
         for (group, slot) in self.groups.iter_mut().enumerate() {
             let is_log_stuck = is_log_full && self.fitness.flushes.awaits(group);
-            if slot.core.skip_to_snapshot(is_log_stuck, room.is_checkpoint_stuck(group)) {
+            if !network.has_staged_snapshot(group)
+                && slot.core.skip_to_snapshot(is_log_stuck, room.is_checkpoint_stuck(group))
+            {
                 network.await_snapshot(group);
                 self.schedule.wake(group);
             }

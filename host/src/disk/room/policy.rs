@@ -44,8 +44,6 @@ pub(crate) struct Volume {
     pub(crate) log: LogUsage,
     pub(crate) may_trim_retained: bool,
     pub(crate) is_backup_running: bool,
-    /// Whether the peers go on without this node, so that its reserve matters more than its log.
-    pub(crate) is_dispensable: bool,
     /// How much more free space an offered snapshot needs.
     pub(crate) snapshot_lacks: u64,
 }
@@ -270,7 +268,11 @@ struct Budget<'a> {
 impl<'a> Budget<'a> {
     fn of(volume: &'a Volume, demands: &[Demand]) -> Self {
         let sum = |part: fn(&Demand) -> u64| demands.iter().map(part).fold(0, u64::saturating_add);
-        let (capacity, peaks) = (volume.capacity.unwrap_or(u64::MAX), sum(Demand::peak));
+        // A long log leaves room for the growth that its newest entries will bring once applied.
+        let headroom = volume.log.segments.saturating_sub(USUAL_SEGMENTS).min(SLACK_SEGMENTS);
+        let capacity = volume.capacity.unwrap_or(u64::MAX);
+        let capacity = capacity.saturating_sub(headroom * volume.segment_bytes);
+        let peaks = sum(Demand::peak);
         let log_room = capacity.saturating_sub(peaks);
         let usual = volume.log.bytes + USUAL_SEGMENTS * volume.segment_bytes;
         let is_roomy =
@@ -307,8 +309,6 @@ impl<'a> Budget<'a> {
         let Volume { segment_bytes, spares, log, .. } = *self.volume;
         let mut limit = LogLimit::default();
         limit.is_short = release > 0;
-        // A follower cannot refuse the entries that would fill its spares, and enlarge its state.
-        limit.needs_a_spare = self.volume.is_dispensable;
         if self.volume.capacity.is_some() {
             let surplus = self.slack(log.segments) / segment_bytes / SLACK_PER_SURPLUS;
             // Half a segment stays for small files, such as the inventory and the notes.

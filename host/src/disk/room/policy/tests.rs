@@ -29,7 +29,6 @@ impl Node {
             log,
             may_trim_retained: true,
             is_backup_running: false,
-            is_dispensable: false,
             snapshot_lacks: 0,
         };
         Self { volume, demand }
@@ -74,6 +73,7 @@ fn demands_yield_in_their_order() {
         ("under a pin", Node::new(23, 6, 0).with(pinned), Usual, 0, 0, None),
         ("two thirds are spent", Node::new(18, 11, 0), Now, 0, 0, None),
         ("covered log counts as room", Node::new(23, 16, 140), Usual, 0, 0, None),
+        ("a long log leaves headroom", Node::new(20, 16, 150), Usual, 20, 0, Some(Peer)),
         ("a peer", tight, Usual, 20, 0, Some(Peer)),
         ("a peer, with retention kept", tight.with(keeps_retained), Usual, 20, 0, Some(Peer)),
         ("a backup", tight.with(|it, _| it.is_backup_running = true), Usual, 20, 0, Some(Backup)),
