@@ -50,6 +50,7 @@ pub(crate) struct Fitness {
     /// Since when the node takes no ordinary writes.
     full_since: Option<Duration>,
     out_of_space_until: Duration,
+    snapshot_at: Duration,
     /// The troubles that peers have reported, each with its sender and time.
     reports: Vec<(NodeId, Trouble, Duration)>,
     /// The peers that this node sees lagging.
@@ -69,6 +70,7 @@ impl Fitness {
             shortage: None,
             full_since: None,
             out_of_space_until: Duration::ZERO,
+            snapshot_at: Duration::ZERO,
             reports: Vec::new(),
             behind: BTreeSet::new(),
             verdict: Verdict::default(),
@@ -89,6 +91,13 @@ impl Fitness {
         self.verdict.writes != Shortage::None
     }
 
+    /// Returns whether a checkpoint may take the room that a snapshot would need. It may if the
+    /// peers have not gone on without this node, and so depend on it.
+    pub(crate) fn spends_reserve(&self) -> bool {
+        let has_lasted = |(_, since)| self.now - since > self.stall_timeout;
+        self.shortage.is_some_and(has_lasted) && !self.verdict.is_dispensable
+    }
+
     pub(crate) fn shortage(&self) -> Shortage {
         self.shortage.map_or(Shortage::None, |(shortage, _)| shortage)
     }
@@ -100,6 +109,10 @@ impl Fitness {
             self.shortage = (shortage != Shortage::None).then_some((shortage, since));
             self.due_at = self.now;
         }
+    }
+
+    pub(crate) const fn installed_snapshot(&mut self) {
+        self.snapshot_at = self.now;
     }
 
     pub(crate) fn reported(&mut self, peer: NodeId, trouble: Trouble) {
@@ -155,6 +168,7 @@ impl Fitness {
             shortage: self.shortage(),
             short_for: self.shortage.map_or(Duration::ZERO, |(_, since)| now - since),
             full_for: self.full_since.map_or(Duration::ZERO, |since| now - since),
+            since_snapshot: now - self.snapshot_at,
             slow_log,
             peers: &peers,
         });

@@ -5,12 +5,13 @@
 //! 1. A healthy quorum accepts each write within a bound, and one of its nodes is ready.
 //! 2. So does a slow quorum, within a longer bound.
 //! 3. A quorum that lacks space accepts a write or refuses it, and takes deletes.
-//! 4. When the troubles end, every node catches up. Deletes end a shortage; no volume grows.
+//! 4. When the troubles end, every node catches up. Deletes end a shortage. Only with several
+//!    groups may a node need a larger volume, because one can take the room of another's snapshot.
 
 use std::time::Duration;
 
 use quorate_replicator::{BackupRequest, Consistency, Health, NodeId};
-use quorate_storage::SimDisk;
+use quorate_storage::{Disk as _, SimDisk};
 use tokio::time::{Instant, sleep};
 
 use crate::coverage::Coverage;
@@ -340,6 +341,24 @@ impl Run<'_, '_> {
         }
     }
 
+    /// Enlarges the volumes that have no room for a snapshot, and returns whether there are any.
+    async fn enlarge(&mut self) -> Checked<bool> {
+        let cluster = &mut *self.writer.cluster;
+        let is_exhausted = |id: &NodeId| cluster.disks[id].free_bytes() < Some(2 * SEGMENT_BYTES);
+        let is_unready = |id: &NodeId| cluster.running[id].backend.health() != Health::Ready;
+        let ids =
+            Vec::from_iter(cluster.ids.iter().copied().filter(is_unready).filter(is_exhausted));
+        for id in &ids {
+            cluster.record("volumes that deletes do not free");
+            cluster.disks[id].set_volume(2 * self.usual_bytes);
+            // A group with types stops if it cannot store its note.
+            if cluster.running[id].backend.admin().metrics().groups.iter().any(|it| it.is_faulted) {
+                cluster.start(*id, Program::Usual).await?;
+            }
+        }
+        Ok(!ids.is_empty())
+    }
+
     async fn recover(&mut self) -> Checked {
         self.backups.clear();
         self.troubles.retain(|it| it.trouble == Trouble::ShortOfSpace);
@@ -358,7 +377,10 @@ impl Run<'_, '_> {
         if !self.troubles.is_empty() {
             self.delete_added_keys().await?;
         }
-        let is_ready = self.writer.cluster.until_ready().await;
+        let mut is_ready = self.writer.cluster.until_ready().await;
+        if is_ready.is_err() && self.writer.cluster.host.groups > 1 && self.enlarge().await? {
+            is_ready = self.writer.cluster.until_ready().await;
+        }
         is_ready.or_else(|it| {
             let cause = it.what.split(';').next().unwrap_or_default();
             violation(format!("{cause}{}", self.writer.disks()))

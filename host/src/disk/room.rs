@@ -49,6 +49,7 @@ pub(crate) struct Room {
     stores: Vec<Weak<CheckpointStore>>,
     /// The checkpoints of a database are only its position, or an export that may fail.
     has_databases: bool,
+    keeps_reserve: bool,
     pub(crate) actions: Actions,
     decided_at: Duration,
     due_at: Duration,
@@ -96,6 +97,7 @@ impl Room {
             log,
             stores,
             has_databases,
+            keeps_reserve: false,
             actions: Actions::default(),
             decided_at: Duration::ZERO,
             due_at: Duration::ZERO,
@@ -114,9 +116,11 @@ impl Room {
 
     /// Sets whether the node keeps its reserve, rather than fill the disk with a state that is too
     /// large. It needs that room for a snapshot once the state has shrunk.
-    pub(crate) fn keep_reserve(&self, keeps: bool) {
-        let stores = self.stores.iter().filter_map(Weak::upgrade);
-        stores.for_each(|store| store.require_reserve(keeps));
+    pub(crate) fn keep_reserve(&mut self, keeps: bool) {
+        if std::mem::replace(&mut self.keeps_reserve, keeps) != keeps {
+            let stores = self.stores.iter().filter_map(Weak::upgrade);
+            stores.for_each(|store| store.require_reserve(keeps && !self.has_databases));
+        }
     }
 
     /// Returns whether the next checkpoint of a group waits for space.

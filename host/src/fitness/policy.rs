@@ -37,6 +37,8 @@ pub(super) struct Facts<'a> {
     pub(super) short_for: Duration,
     /// For how long its own shortage, or that of its peers, has kept it from taking writes.
     pub(super) full_for: Duration,
+    /// The time since its last snapshot was installed, or since it started.
+    pub(super) since_snapshot: Duration,
     pub(super) slow_log: Option<SlowLog>,
     /// The peers that it hears, and whose groups all run.
     pub(super) peers: &'a [Peer],
@@ -74,10 +76,10 @@ pub(crate) struct Verdict {
     /// Whether no hand-over has worked in time, so that a leader must step down.
     pub(crate) must_step_down: bool,
     pub(crate) is_out_of_space: bool,
-    /// Whether the node lacks space, and a quorum with room goes on without it. It then keeps the
-    /// room for a snapshot.
+    /// Whether the node lacks space, and a quorum with room goes on without it.
     pub(crate) is_dispensable: bool,
-    /// Whether that has lasted. A group that cannot store its log then needs a snapshot.
+    /// Whether that has lasted, also after the last snapshot. A group that cannot store its log
+    /// then needs another.
     pub(crate) is_left_behind: bool,
     pub(crate) log: LogSpeed,
 }
@@ -124,7 +126,8 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     }
     better.sort_by_key(|peer| (peer.shortage, peer.flush_time, peer.node));
     let yields = !better.is_empty();
-    let is_dispensable = own != Shortage::None && facts.has_quorum(false, Peer::has_room);
+    // Nodes that fill up together hear of each other only a moment later.
+    let is_dispensable = short_for > stall_timeout / 2 && facts.has_quorum(false, Peer::has_room);
     Verdict {
         own,
         writes,
@@ -133,7 +136,7 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
         must_step_down: yields && (hangs || short_for > patience),
         is_out_of_space: writes == Shortage::Lasting || yields && !held_for.is_zero(),
         is_dispensable,
-        is_left_behind: is_dispensable && short_for > patience,
+        is_left_behind: is_dispensable && short_for.min(facts.since_snapshot) > patience,
         log: match slow_log {
             None => LogSpeed::Usual,
             Some(_) if yields => LogSpeed::Outpaced,

@@ -94,8 +94,8 @@ impl Snapshots {
         side.is_ok_and(|it| matches!(*it.incoming(), Incoming::Staged(_) | Incoming::Installing(_)))
     }
 
-    /// Like [`lose_state`](Self::lose_state), for a group that is out of space. Its snapshot may
-    /// take all free space, because it replaces both the checkpoint and the log.
+    /// Like [`lose_state`](Self::lose_state), for a group that is out of space. Its snapshot need
+    /// not leave the usual room for the log, because it replaces that log.
     pub(crate) fn await_without_room(&self, group: GroupId) {
         self.lose_state(group);
         if let Ok(side) = self.shared.group(group) {

@@ -59,7 +59,10 @@ impl Rounds {
                         self.groups[group].core.hold_log(is_held);
                         self.room.iter_mut().for_each(Room::expire);
                     }
-                    ForGroup::Installed(_) => self.room.iter_mut().for_each(Room::expire),
+                    ForGroup::Installed(_) => {
+                        self.fitness.installed_snapshot();
+                        self.room.iter_mut().for_each(Room::expire);
+                    }
                     _ => {}
                 }
                 let ends_job = matches!(command, ForGroup::JobFinished(_));

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Rounds;
-use crate::fitness::{Shortage, Verdict};
+use crate::fitness::Shortage;
 use crate::threads::workers::CheckpointWork;
 
 impl Rounds {
@@ -39,15 +39,12 @@ impl Rounds {
         }
     }
 
-    /// Keeps room for snapshots while the peers go on without this node, and gets them once it is
-    /// left behind. Its way through the log may lead through a state that its disk cannot hold.
-    pub(super) fn follow_verdict_on_space(&mut self, before: &Verdict) {
-        let (Some(room), Some(network)) = (&self.room, &self.network) else { return };
-        let Verdict { is_dispensable, is_left_behind, .. } = self.fitness.verdict;
-        if is_dispensable != before.is_dispensable {
-            room.keep_reserve(is_dispensable);
-        }
-        if !is_left_behind {
+    /// Keeps room for snapshots, and gets them once the peers have left this node behind. Its way
+    /// through the log may lead through a state that its disk cannot hold.
+    pub(super) fn follow_verdict_on_space(&mut self) {
+        let (Some(room), Some(network)) = (&mut self.room, &self.network) else { return };
+        room.keep_reserve(!self.fitness.spends_reserve());
+        if !self.fitness.verdict.is_left_behind {
             return;
         }
         let is_log_full = self.files.log.is_full();

@@ -38,7 +38,7 @@ impl Rounds {
             self.groups.iter_mut().for_each(|slot| slot.core.set_storage_full(is_full));
             self.schedule.wake_all();
         }
-        self.follow_verdict_on_space(&before);
+        self.follow_verdict_on_space();
         self.hand_over();
     }
 

@@ -14,7 +14,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, sleep};
 
 use crate::HostConfig;
-use crate::threads::workers::{CheckpointWork, Worker};
+use crate::threads::workers::{CheckpointWork, DISK_FULL_RETRY, Worker};
 
 /// How long a flush takes, unless the disk says otherwise. A crash in this time loses the writes.
 const FLUSH_TIME: Duration = Duration::from_millis(1);
@@ -147,7 +147,16 @@ pub(crate) fn delay_checkpoints(
     runtime: Handle,
 ) -> Worker<CheckpointWork> {
     let shared = Arc::new(Mutex::new(SlowCheckpoints { worker, jobs: VecDeque::new(), disk }));
+    let mut retry_at = None;
     Worker::Inline(Box::new(move |job| {
+        // Each attempt may write until the disk is full, so a thread pauses between them, too.
+        if matches!(job, CheckpointWork::Retry) {
+            let (_context, now) = (runtime.enter(), Instant::now());
+            if retry_at.is_some_and(|at| now < at) {
+                return;
+            }
+            retry_at = Some(now + DISK_FULL_RETRY);
+        }
         let mut slow = lock(&shared);
         if slow.jobs.is_empty() {
             if slow.time_of(&job).is_zero() {

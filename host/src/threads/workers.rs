@@ -27,7 +27,7 @@ use crate::threads::shared::Shared;
 
 /// The initial delay before retrying a checkpoint on a full disk. It doubles after each attempt,
 /// because each one writes until the disk is full.
-const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
+pub(super) const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 const DISK_FULL_BACKOFF: Backoff = Backoff::new(DISK_FULL_RETRY, Duration::from_secs(60));
 
 /// The minimum gain in free space that triggers an early retry.

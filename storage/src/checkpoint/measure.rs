@@ -72,21 +72,27 @@ impl CheckpointStore {
         }
     }
 
-    /// Sets whether a write that enlarges the pairs needs room for the
-    /// [peak](CheckpointSpace::peak_bytes) of the file. At first it may take all free space.
+    /// Sets whether a write that enlarges the pairs must leave room for a snapshot of a third of
+    /// their size. At first it may take all free space.
     pub fn require_reserve(&self, is_required: bool) {
         self.needs_reserve.store(is_required, Relaxed);
     }
 
     /// Fails like a write to a full disk if a required reserve is missing.
     pub(super) fn check_reserve(&self, changes: &SortedChanges<'_>) -> Result<(), CheckpointError> {
-        if !self.needs_reserve.load(Relaxed) {
+        let Some(free) = self.needs_reserve.load(Relaxed).then(|| self.free_bytes()).flatten()
+        else {
+            return Ok(());
+        };
+        // The exact growth costs a read of each pair, so an upper bound goes first.
+        let pairs = changes.iter().flat_map(|(_, changes)| changes);
+        let most = pairs.map(|(key, value)| key.len() + value.as_ref().map_or(0, |it| it.len()));
+        if self.space().reserve_bytes(most.sum::<usize>() as u64) <= free {
             return Ok(());
         }
         self.measure_unwritten(changes);
-        let (space, growth) = (self.space(), self.measured().unwritten_bytes);
-        let reserve = space.peak_bytes(growth) - space.file_bytes;
-        if growth > 0 && self.free_bytes().is_some_and(|free| free < reserve) {
+        let growth = self.measured().unwritten_bytes;
+        if growth > 0 && self.space().reserve_bytes(growth) > free {
             let full = redb::Error::Io(io::ErrorKind::StorageFull.into());
             return Err(self.first_error.fault("write a checkpoint", full));
         }
@@ -202,11 +208,11 @@ mod tests {
         let store = open(&disk);
         write(&store, 0..1000, 1000);
         store.require_reserve(true);
-        let (used, failed) = (disk.used(), try_write(&store, 1000..1500, 1000));
+        let (used, failed) = (disk.used(), try_write(&store, 1000..2000, 1000));
         assert!(matches!(failed, Err(CheckpointError::NoRoom { .. })) && disk.used() == used);
         write(&store, 0..500, 1000);
         store.require_reserve(false);
-        write(&store, 1000..1500, 1000);
+        write(&store, 1000..2000, 1000);
     }
 
     /// An import leaves full pages, which later keys split.

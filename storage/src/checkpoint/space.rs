@@ -36,6 +36,14 @@ impl CheckpointSpace {
         self.peak_bytes(growth).max(self.file_bytes.saturating_add(self.next_tree_bytes(growth)))
     }
 
+    /// Returns the free space with which a write leaves a third of its tree free, even if it
+    /// replaces all pages. A snapshot of a much smaller state then still fits.
+    pub(super) fn reserve_bytes(&self, growth: u64) -> u64 {
+        let tree = self.next_tree_bytes(growth);
+        let both = self.tree_bytes.saturating_add(tree);
+        both.saturating_sub(self.file_bytes).saturating_add(tree / 3)
+    }
+
     fn next_tree_bytes(&self, growth: u64) -> u64 {
         if self.tree_bytes == 0 && growth == 0 {
             return 0;

@@ -34,6 +34,7 @@ fn verdict(voters: &str) -> String {
         shortage: own,
         short_for,
         full_for: time(voters[0], "held").unwrap_or(short_for),
+        since_snapshot: time(voters[0], "snapshot").unwrap_or(Duration::MAX),
         slow_log: time(voters[0], "flush").map(|it| SlowLog { waited: it, beaten_below: it / 2 }),
         peers: &peers,
     });
@@ -116,6 +117,7 @@ fn every_wait_has_a_deadline() {
         ("held31, behind, full", "refuses, for n3, out of space"),
         ("held31, waits, waits", "refuses, for n3, out of space"),
         ("full31, ok, ok", "refuses, out of space, yields to n2 n3, steps down, left behind"),
+        ("full31 snapshot5, ok, ok", "refuses, out of space, yields to n2 n3, steps down"),
         ("full31, ok, dead", "refuses, out of space"),
         ("flush31", "hanging"),
         ("flush31, ok, dead", "hanging"),

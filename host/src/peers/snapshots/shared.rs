@@ -94,7 +94,9 @@ impl Shared {
         bytes: u64,
     ) -> Result<(), TransferError> {
         let is_stuck = side.is_stuck.load(Ordering::Relaxed);
-        let needed = bytes.saturating_add(if is_stuck { 0 } else { self.config.free_bytes_min });
+        // A snapshot that barely fits would take the room for a later, smaller one.
+        let least = self.config.free_bytes_min;
+        let needed = bytes.saturating_add(if is_stuck { bytes / 2 + least / 4 } else { least });
         let Some(free) = side.store()?.free_bytes().filter(|free| *free < needed) else {
             return Ok(());
         };
