@@ -6,6 +6,7 @@
 //!    reserve, and then not even a delete could be decided.
 //! 3. A node in trouble gives up its role and its readiness only if a quorum can do better without
 //!    it. Shared storage slows all nodes at once, and replicas fill their volumes together.
+//!    A node that is out of space passes its role to any peer with room.
 //! 4. What has not passed after [`PATIENCE`] stall timeouts counts as lasting.
 
 use std::time::Duration;
@@ -121,11 +122,12 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
         _ => is_faster(peer) && hangs,
     };
     let mut better = Vec::from_iter(peers.iter().filter(|peer| is_better(peer)));
-    if !facts.has_quorum(false, is_better) {
+    let yields = facts.has_quorum(false, is_better);
+    // A full leader may be unable to store even a delete. As a follower, it may not have to.
+    if !(yields || own == Shortage::Lasting && facts.has_quorum(true, |_| true)) {
         better.clear();
     }
     better.sort_by_key(|peer| (peer.shortage, peer.flush_time, peer.node));
-    let yields = !better.is_empty();
     // Nodes that fill up together hear of each other only a moment later.
     let is_dispensable = short_for > stall_timeout / 2 && facts.has_quorum(false, Peer::has_room);
     Verdict {

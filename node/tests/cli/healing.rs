@@ -35,8 +35,10 @@ fn stop(node: Process) {
 fn store(cluster: &Cluster, key: &str) -> u64 {
     cluster.ok(&["kv", "put", "a/b", key, VALUE]);
     Observer::new(&cluster.client_of(&[1])).wait_for("a checkpoint", |all| {
-        let group = &all.iter().find(|it| it.node.number() == 1)?.groups[0];
-        (group.accepted > 0 && group.checkpoint == group.applied).then_some(group.log_first)
+        let status = all.iter().find(|it| it.node.number() == 1)?;
+        // Validators may decide an empty batch afterwards, which gets no checkpoint.
+        let (group, empty) = (&status.groups[0], u64::from(status.driver == "quorum"));
+        (group.accepted > 0 && group.checkpoint + empty >= group.applied).then_some(group.log_first)
     })
 }
 

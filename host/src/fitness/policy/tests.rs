@@ -81,13 +81,15 @@ fn writes_need_a_quorum_that_has_room_and_can_serve() {
 }
 
 #[test]
-fn node_without_room_yields_only_to_a_quorum_with_room() {
+fn node_without_room_yields_only_to_peers_with_room() {
     check(&[
         ("full, ok, ok", "refuses, out of space, yields to n2 n3"),
         ("full, flush9, flush4", "refuses, out of space, yields to n3 n2"),
-        ("full, ok, dead", "refuses, out of space"),
-        ("full, ok, behind", "refuses, out of space"),
-        ("full, ok, full", "refuses, for n3, out of space"),
+        ("full, ok, dead", "refuses, out of space, yields to n2"),
+        ("full, ok, dead, dead, dead", "refuses, out of space"),
+        ("full, full, dead", "refuses, for n2, out of space"),
+        ("full, ok, behind", "refuses, out of space, yields to n2"),
+        ("full, ok, full", "refuses, for n3, out of space, yields to n2"),
         ("waits, ok, ok", "holds"),
         ("waits1, ok, ok", "holds, out of space, yields to n2 n3"),
         ("waits2, flush5, ok", "holds"),
@@ -118,7 +120,7 @@ fn every_wait_has_a_deadline() {
         ("held31, waits, waits", "refuses, for n3, out of space"),
         ("full31, ok, ok", "refuses, out of space, yields to n2 n3, steps down, left behind"),
         ("full31 snapshot5, ok, ok", "refuses, out of space, yields to n2 n3, steps down"),
-        ("full31, ok, dead", "refuses, out of space"),
+        ("full31, ok, dead", "refuses, out of space, yields to n2"),
         ("flush31", "hanging"),
         ("flush31, ok, dead", "hanging"),
         ("flush31, full, ok", "outpaced, yields to n3 n2, steps down"),
