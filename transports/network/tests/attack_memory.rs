@@ -417,8 +417,11 @@ fn a16_connections_that_replace_one_another_do_not_add_up() {
         honest.serves("A16 replaced, before").await;
         let growth = Growth::from_here();
         let mut written = 0;
-        for _ in 0..24 {
-            let line = honest.connect_as_bad(&credentials).await;
+        // Only the same process may replace a connection.
+        let mut hello = honest.hello();
+        for attempt in 1..=24 {
+            hello.attempt = attempt;
+            let line = honest.connect_with(&credentials, &hello).await;
             written += fill(&line, &[1]).await;
         }
         println!("A16: {} MiB were written", written >> 20);

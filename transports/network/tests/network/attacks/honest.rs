@@ -90,8 +90,12 @@ impl Honest {
 
     /// Connects as the compromised member, and completes the hello exchange.
     pub(crate) async fn connect_as_bad(&self, credentials: &Credentials) -> Line {
+        self.connect_with(credentials, &self.hello()).await
+    }
+
+    pub(crate) async fn connect_with(&self, credentials: &Credentials, hello: &Hello) -> Line {
         let line = dial(self.at(), tls_client(Some(credentials))).await.unwrap();
-        let (mut send, mut recv) = line.write_bi(&self.hello().frame()).await.unwrap();
+        let (mut send, mut recv) = line.write_bi(&hello.frame()).await.unwrap();
         send.finish().unwrap();
         let reply = tokio::time::timeout(TIMEOUT, recv.read_to_end(1 << 10)).await.unwrap();
         assert_eq!(reply.unwrap().len(), 60, "the bad member is greeted before it does anything");
