@@ -91,13 +91,6 @@ impl Fitness {
         self.verdict.writes != Shortage::None
     }
 
-    /// Returns whether a checkpoint may take the room that a snapshot would need. It may if the
-    /// peers have not gone on without this node, and so depend on it.
-    pub(crate) fn spends_reserve(&self) -> bool {
-        let has_lasted = |(_, since)| self.now - since > self.stall_timeout;
-        self.shortage.is_some_and(has_lasted) && !self.verdict.is_dispensable
-    }
-
     pub(crate) fn shortage(&self) -> Shortage {
         self.shortage.map_or(Shortage::None, |(shortage, _)| shortage)
     }
@@ -169,6 +162,7 @@ impl Fitness {
             short_for: self.shortage.map_or(Duration::ZERO, |(_, since)| now - since),
             full_for: self.full_since.map_or(Duration::ZERO, |since| now - since),
             since_snapshot: now - self.snapshot_at,
+            was_dispensable: self.verdict.is_dispensable,
             slow_log,
             peers: &peers,
         });
@@ -178,8 +172,6 @@ impl Fitness {
             self.out_of_space_until = now + SETTLE_TIME;
         }
         verdict.is_out_of_space = now < self.out_of_space_until;
-        // Once the peers have gone ahead, the state may be far too large for this node.
-        verdict.is_dispensable |= self.verdict.is_dispensable && self.shortage.is_some();
         std::mem::replace(&mut self.verdict, verdict)
     }
 

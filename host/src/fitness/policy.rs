@@ -40,6 +40,8 @@ pub(super) struct Facts<'a> {
     pub(super) full_for: Duration,
     /// The time since its last snapshot was installed, or since it started.
     pub(super) since_snapshot: Duration,
+    /// Whether the last verdict has found the node dispensable.
+    pub(super) was_dispensable: bool,
     pub(super) slow_log: Option<SlowLog>,
     /// The peers that it hears, and whose groups all run.
     pub(super) peers: &'a [Peer],
@@ -77,10 +79,14 @@ pub(crate) struct Verdict {
     /// Whether no hand-over has worked in time, so that a leader must step down.
     pub(crate) must_step_down: bool,
     pub(crate) is_out_of_space: bool,
-    /// Whether the node lacks space, and a quorum with room goes on without it.
-    pub(crate) is_dispensable: bool,
-    /// Whether that has lasted, also after the last snapshot. A group that cannot store its log
-    /// then needs another.
+    /// Whether a quorum with room has gone on without this node during its shortage. The state may
+    /// then be far too large for it.
+    pub(super) is_dispensable: bool,
+    /// Whether a checkpoint may take the room that a snapshot would need, because the peers depend
+    /// on this node.
+    pub(crate) spends_reserve: bool,
+    /// Whether the peers have gone on for long, also after the last snapshot. A group that cannot
+    /// store its log then needs another.
     pub(crate) is_left_behind: bool,
     pub(crate) log: LogSpeed,
 }
@@ -129,7 +135,8 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     }
     better.sort_by_key(|peer| (peer.shortage, peer.flush_time, peer.node));
     // Nodes that fill up together hear of each other only a moment later.
-    let is_dispensable = short_for > stall_timeout / 2 && facts.has_quorum(false, Peer::has_room);
+    let peers_go_on = short_for > stall_timeout / 2 && facts.has_quorum(false, Peer::has_room);
+    let is_dispensable = peers_go_on || facts.was_dispensable && own != Shortage::None;
     Verdict {
         own,
         writes,
@@ -138,7 +145,8 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
         must_step_down: yields && (hangs || short_for > patience),
         is_out_of_space: writes == Shortage::Lasting || yields && !held_for.is_zero(),
         is_dispensable,
-        is_left_behind: is_dispensable && short_for.min(facts.since_snapshot) > patience,
+        spends_reserve: short_for > stall_timeout && !is_dispensable,
+        is_left_behind: peers_go_on && short_for.min(facts.since_snapshot) > patience,
         log: match slow_log {
             None => LogSpeed::Usual,
             Some(_) if yields => LogSpeed::Outpaced,

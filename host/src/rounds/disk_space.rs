@@ -43,7 +43,7 @@ impl Rounds {
     /// through the log may lead through a state that its disk cannot hold.
     pub(super) fn follow_verdict_on_space(&mut self) {
         let (Some(room), Some(network)) = (&mut self.room, &self.network) else { return };
-        room.keep_reserve(!self.fitness.spends_reserve());
+        room.keep_reserve(!self.fitness.verdict.spends_reserve);
         if !self.fitness.verdict.is_left_behind {
             return;
         }

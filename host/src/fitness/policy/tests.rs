@@ -2,10 +2,10 @@ use quorate_replicator::{GroupId, Role};
 
 use super::*;
 
-/// Decides for the first of the `voters`, and describes all that is unusual in the verdict.
+/// Decides for the first of the `voters`.
 ///
 /// Each voter is a list of its troubles. A number says how many seconds a flush or a wait takes.
-fn verdict(voters: &str) -> String {
+fn verdict(voters: &str) -> Verdict {
     let voters = Vec::from_iter(voters.split(", "));
     let time = |voter: &str, trouble: &str| {
         let seconds = voter.split(' ').find_map(|it| it.strip_prefix(trouble))?;
@@ -27,7 +27,7 @@ fn verdict(voters: &str) -> String {
         is_behind: voter.contains("behind"),
     }));
     let (own, short_for) = shortage(voters[0]);
-    let verdict = decide(&Facts {
+    decide(&Facts {
         node: NodeId::new(1),
         group: &group,
         stall_timeout: Duration::from_secs(1),
@@ -35,9 +35,14 @@ fn verdict(voters: &str) -> String {
         short_for,
         full_for: time(voters[0], "held").unwrap_or(short_for),
         since_snapshot: time(voters[0], "snapshot").unwrap_or(Duration::MAX),
+        was_dispensable: voters[0].contains("passed"),
         slow_log: time(voters[0], "flush").map(|it| SlowLog { waited: it, beaten_below: it / 2 }),
         peers: &peers,
-    });
+    })
+}
+
+/// Describes all that is unusual in a verdict.
+fn describe(verdict: &Verdict) -> String {
     let successors = Vec::from_iter(verdict.successors.iter().map(NodeId::to_string)).join(" ");
     let words = [
         (verdict.writes == Shortage::Passing).then(|| "holds".into()),
@@ -55,7 +60,7 @@ fn verdict(voters: &str) -> String {
 #[track_caller]
 fn check(table: &[(&str, &str)]) {
     for (voters, expected) in table {
-        assert_eq!(verdict(voters), *expected, "{voters}");
+        assert_eq!(describe(&verdict(voters)), *expected, "{voters}");
     }
 }
 
@@ -125,4 +130,19 @@ fn every_wait_has_a_deadline() {
         ("flush31, ok, dead", "hanging"),
         ("flush31, full, ok", "outpaced, yields to n3 n2, steps down"),
     ]);
+}
+
+#[test]
+fn reserve_is_spent_only_for_peers_that_have_always_needed_the_node() {
+    for (voters, expected) in [
+        ("ok, ok, dead", false),
+        ("full, ok, dead", false),
+        ("full2, ok, dead", true),
+        ("waits2, waits, ok", true),
+        ("full2, ok, ok", false),
+        ("full2 passed, ok, dead", false),
+    ] {
+        assert_eq!(verdict(voters).spends_reserve, expected, "{voters}");
+    }
+    assert!(!verdict("passed, ok, ok").is_dispensable, "the shortage has ended");
 }
