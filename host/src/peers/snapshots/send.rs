@@ -26,6 +26,9 @@ use super::shared::Shared;
 /// acknowledges the transfer.
 const READ_BACK_PER_SECOND: u64 = 16 << 20;
 
+/// The pause after a transfer that has failed again. The engine repeats it at once.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 /// See [`Snapshots::send`](super::Snapshots::send).
 pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Index, head: Bytes) {
     let not_sent = |why: String| {
@@ -53,10 +56,17 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
             catch_panic(|| running.as_mut().poll(context).map_err(String::from))
                 .unwrap_or_else(|panic| Poll::Ready(Err(format!("the transfer panicked: {panic}"))))
         });
+        let paced = async {
+            let outcome = running.await;
+            if outcome.is_err() && owner.state().problems.contains_key(&(group, to)) {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            outcome
+        };
         let outcome = tokio::select! {
             biased;
             _ = cancelled => return,
-            outcome = running => outcome,
+            outcome = paced => outcome,
         };
         {
             let mut state = owner.state();
