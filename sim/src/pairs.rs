@@ -378,6 +378,10 @@ impl Run<'_, '_> {
             self.delete_added_keys().await?;
         }
         let mut is_ready = self.writer.cluster.until_ready().await;
+        // A slow snapshot of the state before the deletes may have to end first.
+        if is_ready.is_err() && self.writer.cluster.host.snapshots.bytes_per_second.is_some() {
+            is_ready = self.writer.cluster.until_ready().await;
+        }
         if is_ready.is_err() && self.writer.cluster.host.groups > 1 && self.enlarge().await? {
             is_ready = self.writer.cluster.until_ready().await;
         }
