@@ -1,6 +1,6 @@
 //! Describes a shortage of disk space: how much is missing, and who holds the rest.
 
-use quorate_replicator::{LogHolder, Metrics, NodeId, Remedy, SpaceMetrics, Status};
+use quorate_replicator::{Health, LogHolder, Metrics, NodeId, Remedy, SpaceMetrics, Status};
 
 /// Less free space is a problem even if the node needs no more. An alert has the same threshold.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -21,6 +21,13 @@ pub(crate) fn describe(status: &Status, metrics: &Metrics) -> Option<String> {
                 "too many voters are out of disk space, among them {voter}, so this node refuses \
                  ordinary writes, too; the status of each says what it needs"
             ));
+        }
+        if status.health == Health::StorageFull && holder.is_none() {
+            return Some(
+                "writes have just found no disk space; if that lasts although bytes are free, check \
+                 the quota and the inodes (`df -i`)"
+                    .into(),
+            );
         }
         let free = metrics.disk_free_bytes?;
         let only = format!("only {} MiB are free on the disk", free >> 20);
@@ -68,7 +75,7 @@ fn furthest_behind(status: &Status) -> Option<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_replicator::{Durability, GroupId, GroupStatus, Health, PeerStatus, Role};
+    use quorate_replicator::{Durability, GroupId, GroupStatus, PeerStatus, Role};
 
     use super::*;
 
@@ -85,6 +92,10 @@ mod tests {
         assert_eq!(describe(&status, &metrics), None);
         metrics.disk_free_bytes = Some(5 << 20);
         assert_eq!(describe(&status, &metrics).unwrap(), "only 5 MiB are free on the disk");
+
+        let mut full = status.clone();
+        full.health = Health::StorageFull;
+        assert!(describe(&full, &metrics).unwrap().contains("inodes"));
 
         (metrics.disk_free_bytes, metrics.space.log_holder) =
             (Some(2 << 30), Some(LogHolder::Peer));
