@@ -15,7 +15,6 @@ use quorate_backup::{
     RestorePoint, StoreError,
 };
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::arguments::{BackupArgs, BackupCommand};
 use crate::cli::{Global, Output};
@@ -24,6 +23,7 @@ use crate::machine::Machine;
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
 use crate::nodes::{open, stored};
+use crate::process::signals::Signals;
 use crate::terminal::output::{print_as, print_done};
 use crate::terminal::stderr::eprint_line;
 
@@ -188,13 +188,9 @@ async fn until_signal<T>(
     repository: &Repository,
     operation: impl Future<Output = Result<T, BackupError>>,
 ) -> Result<T, Failure> {
-    let listen = |kind| signal(kind).map_err(Failure::service);
-    let (mut interrupt, mut terminate) =
-        (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    tokio::select! {
-        done = operation => return done.map_err(failure),
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+    let mut signals = Signals::terminating().map_err(Failure::service)?;
+    if let Ok(done) = signals.interrupt(operation).await {
+        return done.map_err(failure);
     }
     let _ = tokio::time::timeout(Duration::from_secs(5), repository.release()).await;
     Err(Failure::service("interrupted; the complete backups are intact"))
