@@ -9,10 +9,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{StatusCode, Version};
+use axum::http::{HeaderMap, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either, ready};
@@ -49,6 +50,10 @@ const UNCLAIMED_REQUESTS_MAX: u32 = 256;
 /// The paths that reach the handler at every stage of the node.
 const PROBES: [&str; 5] = ["/health", "/healthz", "/livez", "/readyz", "/version"];
 
+/// Returns how long a request waits for a node that is not ready, and its answer then, unless it
+/// gets the usual ones.
+type Impatience = fn(&HeaderMap) -> Option<(Duration, Response)>;
+
 type Handler = Arc<dyn Fn(Request, Connection) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// A bound address that speaks HTTP/1.1 and HTTP/2, and passes every request to a handler.
@@ -65,6 +70,7 @@ pub struct Port {
     listener: Listener,
     /// The stage and the revocations to use if the port has no node.
     guard: Guard,
+    impatience: Impatience,
 }
 
 impl Port {
@@ -114,8 +120,11 @@ impl Port {
         let mut config = config.clone();
         config.http.tls = tls;
         let credentials = Credentials::load_from(&config, client, Some(etcd))?;
-        Listener::new(&config, address, credentials)
-            .map(|listener| Self { listener, guard: Guard::default() })
+        Listener::new(&config, address, credentials).map(|listener| Self {
+            listener,
+            guard: Guard::default(),
+            impatience: |_| None,
+        })
     }
 
     /// Makes a port without a node take its stage and its revocations from `guard`.
@@ -123,6 +132,13 @@ impl Port {
     #[must_use]
     pub fn guarded(self, guard: Guard) -> Self {
         Self { guard, ..self }
+    }
+
+    /// Lets some requests give up sooner on a node that is not ready.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn impatient(self, impatience: Impatience) -> Self {
+        Self { impatience, ..self }
     }
 
     /// Answers health probes on `http.listen` while a node with a secret still looks for its
@@ -174,7 +190,7 @@ impl Port {
         node: Option<Arc<AnyNode>>,
         handler: Handler,
     ) -> Result<Server, ServerError> {
-        let guard = node.as_deref().map_or(self.guard, Guard::of);
+        let (guard, impatience) = (node.as_deref().map_or(self.guard, Guard::of), self.impatience);
         self.listener.start(name, node.as_ref(), guard, |acceptor, hosts| {
             if let Some(node) = &node {
                 let slots = Arc::clone(&acceptor.slots);
@@ -183,8 +199,13 @@ impl Port {
             let hosts = Arc::new(hosts);
             Arc::new(move |socket, accepted| {
                 let (hosts, is_claimed, requests) = (Arc::clone(&hosts), false.into(), 0.into());
-                let connection =
-                    Connection(Arc::new(Client { accepted, hosts, is_claimed, requests }));
+                let connection = Connection(Arc::new(Client {
+                    accepted,
+                    hosts,
+                    impatience,
+                    is_claimed,
+                    requests,
+                }));
                 let handler = Arc::clone(&handler);
                 Box::pin(Coalesced::drive(socket, |socket| speak(socket, connection, handler)))
             })
@@ -286,7 +307,15 @@ async fn when_admitted(
     handler: Handler,
 ) -> Response {
     let Accepted { acceptor, handshake, .. } = &*client.0.accepted;
-    match handshake.admit(&acceptor.life, &acceptor.credentials, true).await {
+    let admission = handshake.admit(&acceptor.life, &acceptor.credentials, true);
+    let admitted = match (client.0.impatience)(request.headers()) {
+        None => admission.await,
+        Some((within, answer)) => match tokio::time::timeout(within, admission).await {
+            Ok(admitted) => admitted,
+            Err(_) => return answer,
+        },
+    };
+    match admitted {
         Ok(()) => handler(request.map(Body::new), client).await,
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
     }
@@ -300,6 +329,7 @@ pub struct Connection(Arc<Client>);
 struct Client {
     accepted: Arc<Accepted>,
     hosts: Arc<AllowedHosts>,
+    impatience: Impatience,
     is_claimed: AtomicBool,
     /// The number of requests before the first claim.
     requests: AtomicU32,

@@ -24,7 +24,7 @@ use crate::errors::{
     DENIED, INVALID_TOKEN, NO_LEADER, NO_PASSWORDS, NO_USER, STOPPED, TIMED_OUT, TOO_MANY_REQUESTS,
     WRONG_PASSWORD,
 };
-use crate::leader::Leader;
+use crate::leader::{FAILOVER_TIME, Leader};
 use crate::messages::{Authenticate, Authenticated, Header};
 use crate::respond::{Outgoing, Reply, respond};
 use crate::routes::{self, Call, Route};
@@ -83,9 +83,7 @@ impl Front {
     }
 
     pub(crate) async fn answer(self: Arc<Self>, request: Request, client: Connection) -> Response {
-        let content_type = request.headers().get(CONTENT_TYPE).map(|value| value.as_bytes());
-        let is_grpc = request.version() == Version::HTTP_2
-            && content_type.is_some_and(|it| it.starts_with(b"application/grpc"));
+        let is_grpc = request.version() == Version::HTTP_2 && has_grpc_body(request.headers());
         let encoding = if is_grpc { Encoding::Grpc } else { Encoding::Json };
         let path = request.uri().path();
         if health::PATHS.contains(&path) {
@@ -138,9 +136,6 @@ impl Front {
         let anonymous = Some(&*self.shared.config.anonymous_principal).filter(|it| !it.is_empty());
         let principal = token.as_ref().map(ValidToken::name).or_else(|| client.certified());
         let (hubs, leader) = self.admit(principal.or(anonymous).ok_or(NO_USER)?, client)?;
-        let needs_leader = ["hasleader", "grpc-metadata-hasleader"]
-            .iter()
-            .any(|name| head.headers.get(*name).is_some_and(|value| value == "true"));
         let tenant = Arc::clone(&hubs.tenant);
         recipient.transfers = Some(tenant.account.of_responses.clone());
         let url = (route.method() == "MemberList").then(|| self.url(&head)).flatten();
@@ -148,7 +143,7 @@ impl Front {
         let allowed =
             head.headers.get("grpc-timeout").and_then(|it| wire::parse_timeout(it.as_bytes()));
         let deadline = allowed.and_then(|time| Instant::now().checked_add(time));
-        let leader = needs_leader.then_some(leader);
+        let leader = needs_leader(&head.headers).then_some(leader);
         let mut interrupted = interruption(token, leader.clone()).boxed();
         if let Some(status) = (&mut interrupted).now_or_never() {
             return Err(status);
@@ -380,4 +375,21 @@ async fn expiry(deadline: Option<Instant>) -> Status {
     let Some(deadline) = deadline else { return pending().await };
     sleep_until(deadline).await;
     Status::deadline_exceeded("context deadline exceeded")
+}
+
+fn has_grpc_body(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}
+
+fn needs_leader(headers: &HeaderMap) -> bool {
+    let names = ["hasleader", "grpc-metadata-hasleader"];
+    names.iter().any(|name| headers.get(*name).is_some_and(|value| value == "true"))
+}
+
+/// A call that requires a leader waits for a starting node only as long as a failover takes.
+pub(crate) fn impatience(headers: &HeaderMap) -> Option<(Duration, Response)> {
+    let encoding = if has_grpc_body(headers) { Encoding::Grpc } else { Encoding::Json };
+    let recipient = Recipient { holder: Holder::default(), transfers: None };
+    needs_leader(headers)
+        .then(|| (FAILOVER_TIME, respond(encoding, Err(NO_LEADER.into()), recipient)))
 }

@@ -10,7 +10,7 @@ use quorate::tls::{CertificateInfo, Subject};
 use quorate::{Client, ClientConfig, ClusterId, Config, ErrorKind, HttpTls, Kv, Node, builtin};
 use quorate_http::{Port, Server, ServerError};
 
-use crate::front::Front;
+use crate::front::{self, Front};
 use crate::stats::Stats;
 use crate::tenant::Shared;
 use crate::{announce, unfinished_imports};
@@ -174,7 +174,7 @@ impl Gateway {
         }
         let front = Arc::new(Front::new(Arc::clone(&shared), &self.config.http, kv, client));
         let answer = move |request, client| Arc::clone(&front).answer(request, client);
-        let server = self.port.serve("etcd", node.as_ref(), answer)?;
+        let server = self.port.impatient(front::impatience).serve("etcd", node.as_ref(), answer)?;
         if let Some(url) = node.and_then(|_| announce::own_url(&shared.config, server.address())) {
             tokio::spawn(announce::run(Arc::downgrade(&shared), url));
         }

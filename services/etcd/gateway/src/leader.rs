@@ -16,7 +16,7 @@ use crate::tenant::Tenant;
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 
 /// Enough for the election after a leader was killed.
-const FAILOVER_TIME: Duration = Duration::from_millis(250);
+pub(crate) const FAILOVER_TIME: Duration = Duration::from_millis(250);
 
 /// The pause between two reads.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);

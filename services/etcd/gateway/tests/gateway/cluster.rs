@@ -99,6 +99,8 @@ async fn starting_node_answers_no_serializable_read_before_it_has_caught_up() {
 
     let (served, client) = member(&MemoryHub::new(1), 1, Some(dir.path())).await;
     assert!(client.range(RangeRequest { serializable: true, ..all() }).await.is_err());
+    let put = client.with("hasleader", "true").put("b", "2").await;
+    assert_fails(put, Code::Unavailable, "etcdserver: no leader");
     served.server.close().await;
 }
 
