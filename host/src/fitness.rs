@@ -11,7 +11,7 @@ mod flushes;
 mod policy;
 mod trouble;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_replicator::{GroupStatus, NodeId};
@@ -50,6 +50,8 @@ pub(crate) struct Fitness {
     /// Since when the node takes no ordinary writes.
     full_since: Option<Duration>,
     out_of_space_until: Duration,
+    /// When each running install of a snapshot began, by group, and when the last one ended.
+    installs: BTreeMap<usize, Duration>,
     snapshot_at: Duration,
     /// The troubles that peers have reported, each with its sender and time.
     reports: Vec<(NodeId, Trouble, Duration)>,
@@ -70,6 +72,7 @@ impl Fitness {
             shortage: None,
             full_since: None,
             out_of_space_until: Duration::ZERO,
+            installs: BTreeMap::new(),
             snapshot_at: Duration::ZERO,
             reports: Vec::new(),
             behind: BTreeSet::new(),
@@ -104,7 +107,12 @@ impl Fitness {
         }
     }
 
-    pub(crate) const fn installed_snapshot(&mut self) {
+    pub(crate) fn begin_install(&mut self, group: usize) {
+        self.installs.insert(group, self.now);
+    }
+
+    pub(crate) fn end_install(&mut self, group: usize) {
+        self.installs.remove(&group);
         self.snapshot_at = self.now;
     }
 
@@ -122,7 +130,9 @@ impl Fitness {
         let shortage = Some(self.verdict.own).filter(|it| *it != Shortage::None);
         let flushes = self.flushes.report(self.now).map(Trouble::Flushes);
         let stalled = self.flushes.is_stalled(self.now).then_some(Trouble::Stalled);
-        let own = [shortage.map(Trouble::Shortage), flushes, stalled];
+        // The log goes on during an install, so the peers cannot see that nothing is applied.
+        let behind = (!self.installs.is_empty()).then_some(Trouble::Behind(self.node));
+        let own = [shortage.map(Trouble::Shortage), flushes, stalled, behind];
         own.into_iter().flatten().chain(self.behind.iter().copied().map(Trouble::Behind))
     }
 
@@ -161,6 +171,7 @@ impl Fitness {
             shortage: self.shortage(),
             short_for: self.shortage.map_or(Duration::ZERO, |(_, since)| now - since),
             full_for: self.full_since.map_or(Duration::ZERO, |since| now - since),
+            installing_for: self.installs.values().min().map_or(Duration::ZERO, |it| now - *it),
             since_snapshot: now - self.snapshot_at,
             was_dispensable: self.verdict.is_dispensable,
             slow_log,

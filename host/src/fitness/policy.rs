@@ -38,6 +38,8 @@ pub(super) struct Facts<'a> {
     pub(super) short_for: Duration,
     /// For how long its own shortage, or that of its peers, has kept it from taking writes.
     pub(super) full_for: Duration,
+    /// For how long it has been installing a snapshot.
+    pub(super) installing_for: Duration,
     /// The time since its last snapshot was installed, or since it started.
     pub(super) since_snapshot: Duration,
     /// Whether the last verdict has found the node dispensable.
@@ -88,6 +90,7 @@ pub(crate) struct Verdict {
     /// Whether the peers have gone on for long, also after the last snapshot. A group that cannot
     /// store its log then needs another.
     pub(crate) is_left_behind: bool,
+    pub(crate) install_hangs: bool,
     pub(crate) log: LogSpeed,
 }
 
@@ -147,6 +150,7 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
         is_dispensable,
         spends_reserve: short_for > stall_timeout && !is_dispensable,
         is_left_behind: peers_go_on && short_for.min(facts.since_snapshot) > patience,
+        install_hangs: facts.installing_for > patience,
         log: match slow_log {
             None => LogSpeed::Usual,
             Some(_) if yields => LogSpeed::Outpaced,

@@ -149,3 +149,12 @@ fn peer_does_not_count_if_it_has_stopped_or_a_leader_sees_it_behind() {
         assert_ne!(node.judge().writes, Shortage::None, "{trouble:?}");
     }
 }
+
+#[test]
+fn node_says_that_it_is_behind_while_it_installs_a_snapshot() {
+    let mut node = Node::new();
+    node.0.begin_install(1);
+    assert_eq!(Vec::from_iter(node.0.troubles()), [Trouble::Behind(NodeId::new(1))]);
+    node.0.end_install(1);
+    assert_eq!(node.0.troubles().count(), 0);
+}

@@ -291,7 +291,7 @@ impl Inbound for Receiver {
         let Ok((group, packet)) = Packet::decode(&message) else {
             match Trouble::decode(&message) {
                 // A liar could slander a peer. Validators see each other's progress themselves.
-                Some(Trouble::Behind(_)) if self.may_members_lie => return,
+                Some(Trouble::Behind(node)) if self.may_members_lie && node != from => return,
                 Some(trouble) => return self.inbox.report(Command::PeerTrouble(from, trouble)),
                 None => {}
             }

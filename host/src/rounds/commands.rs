@@ -60,7 +60,7 @@ impl Rounds {
                         self.room.iter_mut().for_each(Room::expire);
                     }
                     ForGroup::Installed(_) => {
-                        self.fitness.installed_snapshot();
+                        self.fitness.end_install(group);
                         self.room.iter_mut().for_each(Room::expire);
                     }
                     _ => {}

@@ -100,6 +100,7 @@ impl Rounds {
             worker.submit(CheckpointWork::Rewind(group));
         }
         if let (Some(index), Some(worker)) = (slot.effects.install.take(), &mut self.checkpoints) {
+            self.fitness.begin_install(group);
             worker.submit(CheckpointWork::Install(group, index));
         }
         if let (Some(index), Some(worker)) = (slot.effects.seal.take(), &mut self.checkpoints) {

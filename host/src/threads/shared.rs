@@ -207,6 +207,8 @@ impl StatusCache {
         self.metrics.slow_disk = (verdict.log != LogSpeed::Usual)
             .then(|| format!("writing the log takes longer than {stall_timeout:?}{others}"));
         let stall = self.metrics.slow_disk.as_ref().filter(|_| verdict.log != LogSpeed::Slow);
+        let install = verdict.install_hangs.then_some("the install of a snapshot does not end");
+        let stall = stall.map(String::as_str).or(install);
         self.stall = stall.map(|it| format!("the disk is stalled: {it}; check the disk"));
     }
 

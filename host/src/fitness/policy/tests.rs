@@ -34,6 +34,7 @@ fn verdict(voters: &str) -> Verdict {
         shortage: own,
         short_for,
         full_for: time(voters[0], "held").unwrap_or(short_for),
+        installing_for: time(voters[0], "installs").unwrap_or_default(),
         since_snapshot: time(voters[0], "snapshot").unwrap_or(Duration::MAX),
         was_dispensable: voters[0].contains("passed"),
         slow_log: time(voters[0], "flush").map(|it| SlowLog { waited: it, beaten_below: it / 2 }),
@@ -53,6 +54,7 @@ fn describe(verdict: &Verdict) -> String {
         (!successors.is_empty()).then(|| format!("yields to {successors}")),
         verdict.must_step_down.then(|| "steps down".into()),
         verdict.is_left_behind.then(|| "left behind".into()),
+        verdict.install_hangs.then(|| "install hangs".into()),
     ];
     Vec::from_iter(words.into_iter().flatten()).join(", ")
 }
@@ -119,6 +121,8 @@ fn slow_node_yields_only_to_a_faster_quorum() {
 #[test]
 fn every_wait_has_a_deadline() {
     check(&[
+        ("installs30, ok, ok", ""),
+        ("installs31, ok, ok", "install hangs"),
         ("waits30", "holds"),
         ("waits31", "refuses, out of space"),
         ("held31, behind, full", "refuses, for n3, out of space"),
