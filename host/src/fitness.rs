@@ -173,6 +173,7 @@ impl Fitness {
             full_for: self.full_since.map_or(Duration::ZERO, |since| now - since),
             installing_for: self.installs.values().min().map_or(Duration::ZERO, |it| now - *it),
             since_snapshot: now - self.snapshot_at,
+            is_behind: self.reports.iter().any(|it| it.1 == Trouble::Behind(self.node)),
             was_dispensable: self.verdict.is_dispensable,
             slow_log,
             peers: &peers,

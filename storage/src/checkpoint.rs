@@ -240,6 +240,7 @@ impl CheckpointStore {
             summary = known;
         }
         let (meta, changes) = (&write.meta, write.sorted());
+        self.check_reserve(&changes)?;
         if let Some(is_written) = self.rewrite_if_cheaper(meta, &changes, is_abandoned)? {
             return Ok(is_written);
         }
@@ -247,7 +248,6 @@ impl CheckpointStore {
             Some(database) => database,
             None => self.create()?,
         };
-        self.check_reserve(&changes)?;
         let [(_, machine_pairs), (_, host_pairs)] = &changes;
 
         let mut resized = Resized::default();

@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use quorate_engine::LAG_MAX;
 use quorate_replicator::{GroupStatus, NodeId};
 
 /// For how many stall timeouts a node waits for a flush, a checkpoint, a peer or a successor.
@@ -42,6 +43,8 @@ pub(super) struct Facts<'a> {
     pub(super) installing_for: Duration,
     /// The time since its last snapshot was installed, or since it started.
     pub(super) since_snapshot: Duration,
+    /// Whether a leader says that it lags.
+    pub(super) is_behind: bool,
     /// Whether the last verdict has found the node dispensable.
     pub(super) was_dispensable: bool,
     pub(super) slow_log: Option<SlowLog>,
@@ -82,7 +85,7 @@ pub(crate) struct Verdict {
     pub(crate) must_step_down: bool,
     pub(crate) is_out_of_space: bool,
     /// Whether a quorum with room has gone on without this node during its shortage. The state may
-    /// then be far too large for it.
+    /// then be far too large for it, unless it has caught up.
     pub(super) is_dispensable: bool,
     /// Whether a checkpoint may take the room that a snapshot would need, because the peers depend
     /// on this node.
@@ -139,7 +142,9 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     better.sort_by_key(|peer| (peer.shortage, peer.flush_time, peer.node));
     // Nodes that fill up together hear of each other only a moment later.
     let peers_go_on = short_for > stall_timeout / 2 && facts.has_quorum(false, Peer::has_room);
-    let is_dispensable = peers_go_on || facts.was_dispensable && own != Shortage::None;
+    let is_needed = short_for > patience && facts.completes_quorum();
+    let is_dispensable =
+        peers_go_on || facts.was_dispensable && own != Shortage::None && !is_needed;
     Verdict {
         own,
         writes,
@@ -180,6 +185,16 @@ impl Facts<'_> {
             None => with_self && voter == self.node,
         };
         self.group.failures_tolerated(is_up).is_some()
+    }
+
+    /// Returns whether this node has caught up, and the peers have a quorum only with it.
+    fn completes_quorum(&self) -> bool {
+        let GroupStatus { committed, applied, .. } = *self.group;
+        let can_serve = |it: &Peer| !it.is_stalled && !it.is_behind;
+        !self.is_behind
+            && committed.saturating_sub(applied) <= LAG_MAX
+            && self.has_quorum(true, can_serve)
+            && !self.has_quorum(false, |it| can_serve(it) && it.shortage != Shortage::Lasting)
     }
 
     /// Returns the shortage of the quorum with the most room, and a peer that causes it.

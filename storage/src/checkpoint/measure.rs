@@ -87,9 +87,12 @@ impl CheckpointStore {
         // The exact growth costs a read of each pair, so an upper bound goes first.
         let pairs = changes.iter().flat_map(|(_, changes)| changes);
         let most = pairs.map(|(key, value)| key.len() + value.as_ref().map_or(0, |it| it.len()));
-        if self.space().reserve_bytes(most.sum::<usize>() as u64) <= free {
+        let most = most.sum::<usize>() as u64;
+        if self.space().reserve_bytes(most) <= free {
             return Ok(());
         }
+        // That bound stays if there is no file yet.
+        self.measured().unwritten_bytes = most;
         self.measure_unwritten(changes);
         let growth = self.measured().unwritten_bytes;
         if growth > 0 && self.space().reserve_bytes(growth) > free {
@@ -203,16 +206,19 @@ mod tests {
 
     #[test]
     fn required_reserve_refuses_only_growth() {
-        let disk = SimDisk::new(1);
-        disk.set_volume(4 << 20);
-        let store = open(&disk);
-        write(&store, 0..1000, 1000);
-        store.require_reserve(true);
-        let (used, failed) = (disk.used(), try_write(&store, 1000..2000, 1000));
-        assert!(matches!(failed, Err(CheckpointError::NoRoom { .. })) && disk.used() == used);
-        write(&store, 0..500, 1000);
-        store.require_reserve(false);
-        write(&store, 1000..2000, 1000);
+        for rewrites in [false, true] {
+            let disk = SimDisk::new(1);
+            disk.set_volume(4 << 20);
+            let store = open(&disk);
+            store.allow_rewrites(rewrites);
+            write(&store, 0..1000, 1000);
+            store.require_reserve(true);
+            let (used, failed) = (disk.used(), try_write(&store, 1000..2000, 1000));
+            assert!(matches!(failed, Err(CheckpointError::NoRoom { .. })) && disk.used() == used);
+            write(&store, 0..500, 1000);
+            store.require_reserve(false);
+            write(&store, 1000..2000, 1000);
+        }
     }
 
     /// An import leaves full pages, which later keys split.

@@ -40,8 +40,11 @@ impl CheckpointSpace {
     /// replaces all pages. A snapshot of a much smaller state then still fits.
     pub(super) fn reserve_bytes(&self, growth: u64) -> u64 {
         let tree = self.next_tree_bytes(growth);
-        let both = self.tree_bytes.saturating_add(tree);
-        both.saturating_sub(self.file_bytes).saturating_add(tree / 3)
+        match self.tree_bytes.saturating_add(tree).saturating_sub(self.file_bytes) {
+            // The write fits into the free pages of the file.
+            0 => 0,
+            taken => taken.saturating_add(tree / 3),
+        }
     }
 
     fn next_tree_bytes(&self, growth: u64) -> u64 {

@@ -36,6 +36,7 @@ fn verdict(voters: &str) -> Verdict {
         full_for: time(voters[0], "held").unwrap_or(short_for),
         installing_for: time(voters[0], "installs").unwrap_or_default(),
         since_snapshot: time(voters[0], "snapshot").unwrap_or(Duration::MAX),
+        is_behind: voters[0].contains("behind"),
         was_dispensable: voters[0].contains("passed"),
         slow_log: time(voters[0], "flush").map(|it| SlowLog { waited: it, beaten_below: it / 2 }),
         peers: &peers,
@@ -137,7 +138,7 @@ fn every_wait_has_a_deadline() {
 }
 
 #[test]
-fn reserve_is_spent_only_for_peers_that_have_always_needed_the_node() {
+fn reserve_is_spent_only_for_peers_that_need_the_node() {
     for (voters, expected) in [
         ("ok, ok, dead", false),
         ("full, ok, dead", false),
@@ -145,6 +146,10 @@ fn reserve_is_spent_only_for_peers_that_have_always_needed_the_node() {
         ("waits2, waits, ok", true),
         ("full2, ok, ok", false),
         ("full2 passed, ok, dead", false),
+        ("full31 passed, ok, dead", true),
+        ("full31 passed behind, ok, dead", false),
+        ("full31 passed, ok, waits", false),
+        ("full31 passed, dead, dead", false),
     ] {
         assert_eq!(verdict(voters).spends_reserve, expected, "{voters}");
     }
