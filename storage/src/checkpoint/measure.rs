@@ -72,8 +72,8 @@ impl CheckpointStore {
         }
     }
 
-    /// Sets whether a write that enlarges the pairs must leave room for a snapshot of a third of
-    /// their size. At first it may take all free space.
+    /// Sets whether a write that enlarges the file must leave room for a snapshot of a third of the
+    /// pairs. Deletes are exempt. At first any write may take all free space.
     pub fn require_reserve(&self, is_required: bool) {
         self.needs_reserve.store(is_required, Relaxed);
     }
@@ -95,7 +95,9 @@ impl CheckpointStore {
         self.measured().unwritten_bytes = most;
         self.measure_unwritten(changes);
         let growth = self.measured().unwritten_bytes;
-        if growth > 0 && self.space().reserve_bytes(growth) > free {
+        let [(_, machine), _] = changes;
+        let frees = growth == 0 && machine.iter().any(|(_, value)| value.is_none());
+        if !frees && self.space().reserve_bytes(growth) > free {
             let full = redb::Error::Io(io::ErrorKind::StorageFull.into());
             return Err(self.first_error.fault("write a checkpoint", full));
         }
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn required_reserve_refuses_only_growth() {
+    fn required_reserve_refuses_a_write_that_would_take_it() {
         for rewrites in [false, true] {
             let disk = SimDisk::new(1);
             disk.set_volume(4 << 20);
