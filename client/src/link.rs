@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{Capabilities, Event, HistoryId, NodeId, Status, Timeline};
+use quorate_replicator::{Capabilities, Event, GroupId, HistoryId, NodeId, Status, Timeline};
 use quorate_transport_network::{ClientLink, Lane, LaneError};
 use tokio::sync::{OnceCell, broadcast, watch};
 use tokio::task::JoinSet;
@@ -198,6 +198,11 @@ impl Link {
     /// Returns the node's last reported status.
     pub(crate) fn status(&self) -> Status {
         self.status.borrow().clone()
+    }
+
+    /// Returns the leader that the node has last reported for `group`.
+    pub(crate) fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.status.borrow().groups.get(group.number() as usize)?.leader
     }
 
     /// Returns the members whose addresses the node has reported. A status follows each change.

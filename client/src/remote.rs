@@ -249,10 +249,8 @@ impl Remote {
     /// node that hears its leader, but cannot reach it, reports that it is ready.
     async fn leave_forwarder(&self, call: &Call, request: &Request, link: &Arc<Link>) {
         let Some(shard) = request.proposed_to() else { return };
-        let (status, group) = (link.status(), self.group(shard));
-        let leader = status.groups.iter().find(|it| it.group == group).and_then(|it| it.leader);
         if call.within >= FORWARD_TIMEOUT
-            && leader.is_some_and(|leader| leader != link.node)
+            && link.leader(self.group(shard)).is_some_and(|leader| leader != link.node)
             && self.links.others(link.node).next().is_some()
         {
             self.links.leave(link).await;
@@ -714,9 +712,15 @@ impl Backend for Remote {
         if self.marks_proposals { None } else { Outcome::of(frame, reply).refusal() }
     }
 
-    /// A client leaves a node that is cut off only after a timeout, so a call needs several tries.
-    fn first_try(&self, within: Duration) -> Duration {
-        (within / 4).max(FIRST_TRY_MIN).min(within)
+    /// A client leaves a [forwarder](Self::leave_forwarder) only after a timeout, so a call through
+    /// one needs several tries. Elsewhere a repeat only queues behind the first frame, which can
+    /// double the latency of a slow cluster.
+    fn first_try(&self, shard: &ShardKey, within: Duration) -> Duration {
+        let leads = |link: Arc<Link>| link.leader(self.group(shard)) == Some(link.node);
+        match self.validators.is_some() || self.links.linked().is_some_and(leads) {
+            true => within,
+            false => (within / 4).max(FIRST_TRY_MIN).min(within),
+        }
     }
 
     fn now(&self) -> std::time::Instant {

@@ -332,7 +332,7 @@ impl<S: Script> Backend for FakeReplicator<S> {
         self.script.refusal(frame, reply)
     }
 
-    fn first_try(&self, within: Duration) -> Duration {
+    fn first_try(&self, _: &ShardKey, within: Duration) -> Duration {
         within
     }
 }

@@ -168,9 +168,10 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Returns how long a session waits before it first repeats a frame, in a call that may take
-    /// `within`. Each further try takes twice as long. The default makes a single try.
-    fn first_try(&self, within: Duration) -> Duration {
+    /// Returns how long a session waits before it first repeats a frame for `shard`, in a call that
+    /// may take `within`. Each further try takes twice as long. The default makes a single try.
+    fn first_try(&self, shard: &ShardKey, within: Duration) -> Duration {
+        let _ = shard;
         within
     }
 

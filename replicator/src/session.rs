@@ -215,7 +215,7 @@ impl Session {
     async fn run(&self, attempt: &mut Attempt, within: Duration) -> Result<Decision, SessionError> {
         let now = self.backend.now();
         let deadline = deadline_after(now, within);
-        let mut span = self.backend.first_try(within);
+        let mut span = self.backend.first_try(&attempt.frame.shard, within);
         let (mut until, mut started_at) = (deadline.min(deadline_after(now, span)), Some(now));
         loop {
             let error = match self.submit(attempt, started_at.take(), until).await {

@@ -296,8 +296,8 @@ impl Backend for AuthorizedBackend {
         self.caller.refusal(frame, reply)
     }
 
-    fn first_try(&self, within: Duration) -> Duration {
-        self.caller.first_try(within)
+    fn first_try(&self, shard: &ShardKey, within: Duration) -> Duration {
+        self.caller.first_try(shard, within)
     }
 }
 

@@ -14,8 +14,8 @@ use quorate_conformance::until;
 use quorate_replicator::{
     Accepted, AdminError, Backend, Bytes, ClusterId, Commit, Cursor, Decision, Durability,
     EventStream, Frame, FrameId, GroupId, GroupStatus, Handler, HandlerError, Health, MemberChange,
-    NodeId, Position, ProposeError, Reply, Resource, Role, Scope, SessionId, ShardKey, Status,
-    SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, Transport as _,
+    NodeId, Position, ProposeError, Reply, Resource, Role, Scope, Session, SessionId, ShardKey,
+    Status, SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, Transport as _,
 };
 use quorate_shard::Shards;
 use quorate_transport_network::{Authority, Issued, NetworkConfig, Subject, Validity};
@@ -259,6 +259,34 @@ async fn client_leaves_a_follower_whose_forward_times_out() {
         let soon = Duration::from_secs(1);
         assert_eq!(replicator.propose(frame(), soon).await, Ok(Decision::Timeout));
         assert_eq!(replicator.propose(frame(), WITHIN).await, Ok(accepted()), "{timeout:?}");
+        client.close().await;
+    }
+}
+
+/// At the leader, a repeat would only queue behind the first frame.
+#[tokio::test]
+async fn session_repeats_an_unanswered_frame_only_if_it_was_forwarded() {
+    for (leader, is_repeated) in [(1, false), (3, true)] {
+        let (client, config, nodes) = nodes(vec![vec![], vec![]]);
+        nodes[0].1.leader.store(leader, Ordering::Relaxed);
+        let client = Client::connect_as(client.identity().unwrap(), config).await.unwrap();
+        let backend = client.backend();
+        let used = || backend.status().node;
+        until("the move to a known leader", WITHIN, used, |it| {
+            is_repeated || *it == nodes[0].1.node
+        })
+        .await;
+        for (_, scripted) in &nodes {
+            let mut actions = scripted.actions.lock().unwrap();
+            actions.extend(vec![Action::Answer(Ok(accepted())); 3]);
+            if scripted.node == used() {
+                // The first answer opens the session.
+                actions.insert(1, Action::Swallow);
+            }
+        }
+        let session = Session::new(Arc::clone(&backend)).unwrap();
+        let outcome = session.propose(&frame().shard, "x", Duration::from_secs(5)).await;
+        assert_eq!(outcome.is_ok(), is_repeated, "{outcome:?}");
         client.close().await;
     }
 }

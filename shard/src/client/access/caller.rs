@@ -426,7 +426,7 @@ impl Backend for Caller {
         Outcome::of(frame, reply).refusal().filter(|_| !self.shards.guards_database())
     }
 
-    fn first_try(&self, within: Duration) -> Duration {
-        self.backend.first_try(within)
+    fn first_try(&self, shard: &ShardKey, within: Duration) -> Duration {
+        self.backend.first_try(shard, within)
     }
 }
