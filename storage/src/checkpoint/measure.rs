@@ -150,13 +150,14 @@ mod tests {
         store.count_pages().unwrap();
     }
 
+    /// Deletes the keys if `value_bytes` is 0.
     fn try_write(
         store: &CheckpointStore,
         keys: impl Iterator<Item = u64>,
         value_bytes: usize,
     ) -> Result<(), CheckpointError> {
-        let value = Bytes::from(vec![7; value_bytes]);
-        let pair = |key: u64| (Bytes::copy_from_slice(&key.to_be_bytes()), Some(value.clone()));
+        let value = (value_bytes > 0).then(|| Bytes::from(vec![7; value_bytes]));
+        let pair = |key: u64| (Bytes::copy_from_slice(&key.to_be_bytes()), value.clone());
         let index = store.latest().map_or(1, |it| it.index + 1);
         let meta = CheckpointMeta {
             index,
@@ -221,6 +222,17 @@ mod tests {
             store.require_reserve(false);
             write(&store, 1000..2000, 1000);
         }
+    }
+
+    #[test]
+    fn required_reserve_refuses_an_overwrite_but_no_delete() {
+        let disk = SimDisk::new(1);
+        let store = open(&disk);
+        write(&store, 0..1000, 1000);
+        disk.set_volume(disk.used() + store.space().tree_bytes);
+        store.require_reserve(true);
+        assert!(matches!(try_write(&store, 0..100, 1000), Err(CheckpointError::NoRoom { .. })));
+        write(&store, 0..100, 0);
     }
 
     /// An import leaves full pages, which later keys split.
