@@ -5,8 +5,9 @@
 //! 1. A healthy quorum accepts each write within a bound, and one of its nodes is ready.
 //! 2. So does a slow quorum, within a longer bound.
 //! 3. A quorum that lacks space accepts a write or refuses it, and takes deletes.
-//! 4. When the troubles end, every node catches up. Deletes end a shortage. Only with several
-//!    groups may a node need a larger volume, because one can take the room of another's snapshot.
+//! 4. When the troubles end, every node catches up. Deletes end a shortage. A node may need a
+//!    larger volume only if the room for its snapshot has gone to another group, or to a quorum
+//!    that has needed it after it fell behind.
 
 use std::time::Duration;
 
@@ -319,14 +320,6 @@ impl Run<'_, '_> {
 
     async fn delete_added_keys(&mut self) -> Checked {
         self.choose_nodes();
-        // A node that the others have left behind answers nothing.
-        let cluster = &*self.writer.cluster;
-        let applied = |id: &NodeId| cluster.status(*id).applied;
-        let latest = cluster.running.keys().map(applied).max().unwrap_or(0);
-        let behind = Vec::from_iter(cluster.running.keys().filter(|id| applied(id) + 16 < latest));
-        if behind.len() + self.writer.avoided.len() < cluster.ids.len() {
-            self.writer.avoided.extend(behind);
-        }
         // An attempt with an unknown outcome may have added one more.
         for key in self.fitting_keys..=self.writer.keys() {
             if !self.writer.insist(key, None, TROUBLED_WITHIN).await {
@@ -360,6 +353,8 @@ impl Run<'_, '_> {
     }
 
     async fn recover(&mut self) -> Checked {
+        let may_lack_room =
+            self.writer.cluster.host.groups > 1 || self.quorum_service() == Service::Filling;
         self.backups.clear();
         self.troubles.retain(|it| it.trouble == Trouble::ShortOfSpace);
         let cluster = &mut *self.writer.cluster;
@@ -382,7 +377,7 @@ impl Run<'_, '_> {
         if is_ready.is_err() && self.writer.cluster.host.snapshots.bytes_per_second.is_some() {
             is_ready = self.writer.cluster.until_ready().await;
         }
-        if is_ready.is_err() && self.writer.cluster.host.groups > 1 && self.enlarge().await? {
+        if is_ready.is_err() && may_lack_room && self.enlarge().await? {
             is_ready = self.writer.cluster.until_ready().await;
         }
         is_ready.or_else(|it| {

@@ -30,6 +30,8 @@ pub(crate) struct Writer<'a, 'b> {
     values: BTreeMap<u32, Option<u8>>,
     /// The keys with a write whose outcome is unknown.
     unknown: BTreeSet<u32>,
+    /// The node that has left the last call undecided. Like a client, the writer then tries another.
+    left: Option<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +51,9 @@ impl<'a, 'b> Writer<'a, 'b> {
             |bytes: &&usize| **bytes + KEY_BYTES as usize <= cluster.host.bytes_in_flight_max;
         let sizes = Vec::from_iter(sizes.iter().filter(fits));
         let value_bytes = *sizes[cluster.rng.usize(..sizes.len())];
-        let (avoided, checkpoints, values, unknown) = Default::default();
+        let (avoided, checkpoints, values, unknown, left) = Default::default();
         let within = Duration::from_secs(5);
-        Self { cluster, avoided, within, checkpoints, value_bytes, values, unknown }
+        Self { cluster, avoided, within, checkpoints, value_bytes, values, unknown, left }
     }
 
     /// Returns how many keys have been written, which is also the next new key.
@@ -73,8 +75,11 @@ impl<'a, 'b> Writer<'a, 'b> {
     }
 
     fn any_node(&mut self) -> NodeId {
-        let ids =
+        let mut ids =
             Vec::from_iter(self.cluster.running.keys().filter(|id| !self.avoided.contains(id)));
+        if let Some(left) = self.left.take().filter(|_| ids.len() > 1) {
+            ids.retain(|id| **id != left);
+        }
         *ids[self.cluster.rng.usize(..ids.len())]
     }
 
@@ -97,6 +102,7 @@ impl<'a, 'b> Writer<'a, 'b> {
         };
         self.cluster.log(&format!("a write at {id} fails: {error}"));
         self.unknown.extend(error.may_commit().then_some(key));
+        self.left = error.may_commit().then_some(id);
         sleep(Duration::from_millis(200)).await;
         match error.kind() {
             ErrorKind::Full => Outcome::DiskFull,
