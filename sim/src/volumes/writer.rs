@@ -30,7 +30,7 @@ pub(crate) struct Writer<'a, 'b> {
     values: BTreeMap<u32, Option<u8>>,
     /// The keys with a write whose outcome is unknown.
     unknown: BTreeSet<u32>,
-    /// The node that has left the last call undecided. Like a client, the writer then tries another.
+    /// The node that has left the last call undecided. Like a client, the writer tries another.
     left: Option<NodeId>,
 }
 
