@@ -10,12 +10,13 @@ use crate::close::is_running;
 
 /// The leadership of a group as one node sees it.
 ///
-/// Two nodes can both consider themselves the leader for a moment. Use the fencing token of a
-/// [lock](crate::lock) where that matters.
+/// Two nodes can both consider themselves the leader for a few seconds. For a task that must run
+/// on one node, use [`Election::run`](crate::lock::Election::run), which has a fencing token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leadership {
-    /// The leader, or the proposer with driver `quorum`. `None` if the node knows of none.
+    /// The leader, or the proposer with driver `quorum`. `None` if the node knows of none, or
+    /// has lost contact with it or with a quorum.
     pub leader: Option<NodeId>,
     /// Whether the leader is the local node.
     pub is_leader: bool,

@@ -21,7 +21,7 @@ pub(crate) struct Status {
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
     pub(crate) driver: &'static str,
-    /// The proposer at the end of the last turn.
+    /// The proposer at the end of the last turn. The reported leader is that of `engine`.
     proposer: Option<NodeId>,
     /// The cached engine status, when it was read, and whether it may be stale.
     engine: EngineStatus,
@@ -50,7 +50,8 @@ impl Status {
             node,
             driver,
             proposer: None,
-            engine,
+            // The first refresh reports the leader.
+            engine: EngineStatus { proposer: None, ..engine },
             member_data: BTreeMap::new(),
             voting: None,
             membership: Membership::default(),
@@ -134,9 +135,10 @@ impl Status {
         engine: &dyn Engine,
         events: &mut Vec<Event>,
     ) -> bool {
-        let leader = engine.proposer();
-        let changed = leader != self.proposer;
-        self.is_stale = !changed && now < self.read_at + STATUS_INTERVAL;
+        let proposer = engine.proposer();
+        let changed = proposer != self.proposer;
+        let reported = self.engine.proposer;
+        self.is_stale = !changed && proposer == reported && now < self.read_at + STATUS_INTERVAL;
         if !self.is_stale {
             self.engine = engine.status();
             self.member_data = engine.member_data();
@@ -144,8 +146,9 @@ impl Status {
             self.membership = engine.membership();
             self.read_at = now;
         }
-        if changed {
-            self.proposer = leader;
+        self.proposer = proposer;
+        let leader = self.engine.proposer;
+        if leader != reported {
             self.leader_changes += u64::from(leader.is_some());
             events.push(Event::Leader { group: self.group, leader });
         }
@@ -181,7 +184,7 @@ impl Status {
         status.role = engine.role;
         status.term = engine.term;
         status.membership = self.membership;
-        status.leader = self.proposer;
+        status.leader = engine.proposer;
         // The cached engine status may be stale, but every applied index was decided.
         status.committed = engine.decided.max(state.applied());
         status.applied = state.applied();

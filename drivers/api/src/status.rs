@@ -10,7 +10,8 @@ pub struct EngineStatus {
     pub role: Role,
     /// The ballot number: term or height.
     pub term: u64,
-    /// The proposer, if known.
+    /// The proposer, if known. The node reports it as the leader, so an engine whose proposers
+    /// take turns leaves it out while that proposer or a quorum is unreachable.
     pub proposer: Option<NodeId>,
     /// The last index that this node knows to be decided.
     pub decided: Index,

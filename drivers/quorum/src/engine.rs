@@ -36,6 +36,7 @@ mod tickets;
 mod timers;
 mod unreadable;
 mod usable_keys;
+mod vacancy;
 mod view;
 pub(crate) mod voting_status;
 mod wakeup;
@@ -63,6 +64,7 @@ use self::members::{ChangeHandler, MemberChanges};
 use self::reads::Reads;
 use self::status::StatusReport;
 use self::tickets::Tickets;
+use self::vacancy::Vacancy;
 use self::view::View;
 use self::voting_status::VotingStatus;
 use self::wakeup::Wakeup;
@@ -87,6 +89,7 @@ pub struct QuorumEngine {
     voting_status: VotingStatus,
     wakeup: Wakeup,
     absent: Absent,
+    vacancy: Vacancy,
     consensus: Consensus,
     catch_up: CatchUp,
     member_changes: MemberChanges,
@@ -202,6 +205,7 @@ impl Engine for QuorumEngine {
                 self.consensus.set_empty_timer(now, out);
             }
         }
+        self.vacancy.observe(!self.is_proposer_up() && self.reaches_quorum(), out);
         self.consensus.flush_time.on_issued(self.gate.seq(), now);
         if let Some(fault) = self.fault.clone() {
             (out.fault, out.has_diverged) = (Some(fault), self.history_check.has_failed());
@@ -256,6 +260,8 @@ impl Engine for QuorumEngine {
             member_changes: &self.member_changes,
             consensus: &self.consensus,
             fault: self.fault.as_deref(),
+            leader: Some(self.current_proposer())
+                .filter(|_| self.is_proposer_up() && self.reaches_quorum()),
         };
         report.build()
     }
@@ -307,6 +313,12 @@ impl QuorumEngine {
             }
             timers::SYNC => self.catch_up.request_heights(&self.view, out),
             timers::STATUS => {}
+            timers::VACANCY => {
+                self.vacancy.on_timer();
+                if self.votes() {
+                    self.wakeup.wake_all(&self.view, out);
+                }
+            }
             timers::HANDSHAKE => self.run_handshake(out),
             timers::EARLY => self.consensus.recheck_early(&mut self.tickets, out),
             timers::APPROVE => self.change_handler(out).on_timer(),
@@ -537,6 +549,13 @@ impl QuorumEngine {
         let proposer = self.current_proposer();
         proposer == self.view.node
             || self.catch_up.peers().is_alive(proposer) && !self.absent.contains(proposer)
+    }
+
+    fn reaches_quorum(&self) -> bool {
+        let (peers, validators) = (self.catch_up.peers(), self.view.validators());
+        let is_reached = |node| node == self.view.node || peers.is_alive(node);
+        let reached = validators.validators().iter().filter(|it| is_reached(NodeId::new(it.node)));
+        validators.is_quorum(reached.map(|it| it.power).sum(), self.view.fault_model)
     }
 
     /// Returns whether this node can take part in the next height now.

@@ -20,6 +20,7 @@ use super::members::MemberChanges;
 use super::reads::Reads;
 use super::tickets::Tickets;
 use super::unreadable::unreadable;
+use super::vacancy::Vacancy;
 use super::view::View;
 use super::voting_status::VotingStatus;
 use super::wakeup::Wakeup;
@@ -78,6 +79,7 @@ pub(crate) fn open(
         history_check,
         wakeup: Wakeup::default(),
         absent: Absent::default(),
+        vacancy: Vacancy::default(),
         consensus: Consensus::new(timing),
         catch_up: CatchUp::default(),
         member_changes: MemberChanges::default(),

@@ -23,6 +23,8 @@ pub(super) struct StatusReport<'a> {
     pub(super) member_changes: &'a MemberChanges,
     pub(super) consensus: &'a Consensus,
     pub(super) fault: Option<&'a str>,
+    /// The proposer, if this node reaches it and a quorum.
+    pub(super) leader: Option<NodeId>,
 }
 
 impl StatusReport<'_> {
@@ -32,7 +34,7 @@ impl StatusReport<'_> {
         let members = view.validators().validators().iter().map(|known| NodeId::new(known.node));
         EngineStatus {
             term: view.next(),
-            proposer: Some(view.proposer_of(self.consensus.round())),
+            proposer: self.leader,
             decided: view.mark.height,
             members: members.collect(),
             peers: view.others().into_iter().map(|node| self.peer_status(node)).collect(),

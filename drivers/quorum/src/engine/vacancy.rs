@@ -1,0 +1,63 @@
+//! Replaces an unreachable proposer in an idle group.
+//!
+//! Only a height can replace a proposer, and an idle group decides none. So a validator that
+//! reaches a quorum, but not the proposer, asks for an empty height.
+
+use std::time::Duration;
+
+use quorate_driver_api::Output;
+use quorate_replicator::Backoff;
+
+use super::timers;
+
+/// The first wait covers validators that start together. Later ones grow, because the proposer
+/// keeps its turn if only this node cannot reach it.
+const WAITS: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
+
+#[derive(Debug)]
+pub(super) struct Vacancy {
+    waits: Backoff,
+    is_timer_set: bool,
+}
+
+impl Default for Vacancy {
+    fn default() -> Self {
+        Self { waits: WAITS, is_timer_set: false }
+    }
+}
+
+impl Vacancy {
+    /// Keeps the timer running for as long as the group lacks its proposer.
+    pub(super) fn observe(&mut self, is_vacant: bool, out: &mut Output) {
+        if !is_vacant {
+            self.waits.reset();
+        }
+        if std::mem::replace(&mut self.is_timer_set, is_vacant) != is_vacant {
+            out.timers.push((timers::VACANCY, is_vacant.then(|| self.waits.pause())));
+        }
+    }
+
+    pub(super) const fn on_timer(&mut self) {
+        self.is_timer_set = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_double_until_the_proposer_is_back() {
+        let (mut vacancy, mut out) = (Vacancy::default(), Output::default());
+        for is_vacant in [false, true, true] {
+            vacancy.observe(is_vacant, &mut out);
+        }
+        vacancy.on_timer();
+        for is_vacant in [true, false, false, true] {
+            vacancy.observe(is_vacant, &mut out);
+        }
+        let waits =
+            Vec::from_iter(out.timers.iter().map(|(_, wait)| wait.map(|it| it.as_millis())));
+        assert_eq!(waits, [Some(500), Some(1000), None, Some(500)]);
+    }
+}
