@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{ErrorKind, InFlight, ShardKey};
+use quorate_replicator::{Backoff, ErrorKind, InFlight, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
 use tokio::time::{Instant, sleep};
 
@@ -15,20 +15,7 @@ use crate::{Guard, Leader, Lease, LockError, LockOptions, Locks, protocol, row, 
 /// A leader can be deposed while it is stalled, so it must pass its [token](Guard::token) with each
 /// write to another system, as any holder of a lock.
 ///
-/// ```no_run
-/// # use quorate_lock::{LockError, LockOptions, Locks};
-/// # async fn example(locks: Locks, jobs: quorate_replicator::ShardKey) -> Result<(), LockError> {
-/// let election = locks.election(&jobs, "scheduler");
-/// let guard = election.campaign("10.0.0.7:8080", LockOptions::default()).await?;
-/// tokio::select! {
-///     () = schedule(guard.token()) => {}
-///     () = guard.lost() => eprintln!("no longer the leader"),
-/// }
-/// election.resign(guard).await?;
-/// # Ok(())
-/// # }
-/// # async fn schedule(_token: u64) {}
-/// ```
+/// [`run`](Self::run) keeps a task running on one candidate. The other methods are its steps.
 #[derive(Clone, Debug)]
 pub struct Election {
     locks: Locks,
@@ -54,6 +41,110 @@ impl Lease {
 }
 
 impl Election {
+    /// Runs `task` whenever this candidate is the leader, until the task returns.
+    ///
+    /// The task gets the [fencing token](Guard::token), which is larger in each run, on whichever
+    /// candidate. When the leadership is [lost](Guard::lost), the task is dropped, and the
+    /// candidate campaigns again, also through outages. When the task returns, the candidate
+    /// resigns, and the next one starts its task. After a crash, that takes up to ten seconds.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// let election = node.locks().election(&quorate::ShardKey::new("acme", "jobs")?, "scheduler");
+    /// let first = election.run(async |token| token).await?;
+    /// let second = election.run(async |token| token).await?;
+    /// assert!(second > first);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Closed`] once the node, the client or the lease has ended. Any other error is a
+    /// refusal that waiting does not change, such as a missing right.
+    ///
+    /// # Panics
+    ///
+    /// As [`Locks::acquire`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the task is dropped, and the candidate then resigns in the background.
+    pub async fn run<T>(&self, task: impl AsyncFnMut(u64) -> T) -> Result<T, LockError> {
+        self.run_with("", LockOptions::default(), task).await
+    }
+
+    /// Like [`run`](Self::run), with the value and the options of a [campaign](Self::campaign).
+    ///
+    /// `options.holder` is ignored too, because a resumed leader would repeat its token.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// # let node = quorate::Node::open(quorate::Config::in_memory()).await?;
+    /// let election = node.locks().election(&quorate::ShardKey::new("acme", "jobs")?, "scheduler");
+    /// let quick = quorate::lock::LockOptions::default().ttl(std::time::Duration::from_secs(3));
+    /// let task = async |_token| election.leader(Default::default()).await;
+    /// let leader = election.run_with("10.0.0.7:8080", quick, task).await??;
+    /// assert_eq!(leader.unwrap().value, "10.0.0.7:8080");
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As `run`.
+    ///
+    /// # Panics
+    ///
+    /// As `run`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As `run`.
+    pub async fn run_with<T>(
+        &self,
+        value: &str,
+        options: LockOptions,
+        mut task: impl AsyncFnMut(u64) -> T,
+    ) -> Result<T, LockError> {
+        let options = LockOptions { holder: None, ..options };
+        loop {
+            let guard = self.win(value, &options).await?;
+            let output = tokio::select! {
+                biased;
+                () = guard.lost() => continue,
+                // The block defers the call, which a leader that is already deposed must not make.
+                output = async { task(guard.token()).await } => output,
+            };
+            // If the cluster does not answer, the lock expires.
+            let _ = self.resign(guard).await;
+            return Ok(output);
+        }
+    }
+
+    /// Campaigns until this candidate is the leader, or can never be.
+    async fn win(&self, value: &str, options: &LockOptions) -> Result<Guard, LockError> {
+        let mut backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(2));
+        loop {
+            self.locks.check_open()?;
+            if self.lease.as_ref().is_some_and(|(lease, _)| lease.is_lost()) {
+                return Err(LockError::LeaseEnded);
+            }
+            match self.campaign(value, options.clone()).await {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
+                    ) =>
+                {
+                    sleep(backoff.pause()).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
     /// Waits until this candidate is the leader, and publishes `value` to the observers.
     ///
     /// `options.wait` and `options.metadata` are ignored: the campaign lasts until it is won or
