@@ -36,5 +36,5 @@ pub use quorate_shard::state::*;
 #[doc(hidden)]
 pub use quorate_state::{Activator, Untyped};
 pub use quorate_state::{
-    AppliedCommand, Commands, Effect, EffectHandler, State, Types, WithCommand,
+    AppliedCommand, Commands, Effect, EffectHandler, State, States, Types, WithCommand,
 };

@@ -20,7 +20,7 @@ use quorate_shard::moves::Moves;
 use quorate_shard::state::Emits;
 use quorate_shard::state::Replicated;
 use quorate_state::database::{self, Database};
-use quorate_state::{EffectHandler, State, Types, run_effects_until};
+use quorate_state::{EffectHandler, State, States, Types, run_effects_until};
 use quorate_transport_network::Subject;
 use quorate_transport_network::{Identity, Renewals};
 use quorate_watch::{Watch, WatchError, WatchOptions};
@@ -263,6 +263,11 @@ impl Client {
     /// Keep the client: dropping it closes all its handles.
     pub fn state<T: Replicated>(&self, namespace: &ShardKey) -> State<T> {
         State::new(self.kv.clone(), namespace)
+    }
+
+    /// Iterates over the values of a type in all namespaces. This needs the right to read them all.
+    pub fn states<T: Replicated>(&self) -> States<T> {
+        States::new(self.kv.clone())
     }
 
     /// Returns the database of the group of `namespace`, in a cluster that replicates one.

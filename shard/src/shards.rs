@@ -115,12 +115,14 @@ impl Shards {
             return Ok(self.policies.answer(group, query));
         }
         if survey::is_survey(query) {
-            let group = shard.address().unwrap_or_else(|| self.home(shard));
-            let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
-            let world = worlds.get(group.number() as usize);
-            let world = world.ok_or_else(|| Refusal::malformed("its group does not exist"));
-            let answer = world.and_then(|world| survey::answer(world, query));
-            return Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)));
+            return Ok(self.answer_of_group(shard, |world| survey::answer(world, query)));
+        }
+        if let Ok((wire::NAMESPACES, body)) = envelope::open_op(query) {
+            return Ok(self.answer_of_group(shard, |world| {
+                let (name, after): (_, Option<ShardKey>) = envelope::decode_body(body)?;
+                let name = self.registry().get(name).map_err(Refusal::malformed)?.name;
+                Ok(envelope::encode_answer(&world.types().namespaces(name, after.as_ref())))
+            }));
         }
         if query.starts_with(&envelope::header(wire::TYPES)) {
             let types = self.types_of(shard.address().unwrap_or_else(|| self.home(shard)));
@@ -165,6 +167,19 @@ impl Shards {
         };
         let answer = world.read_or_empty(shard, answer)?;
         Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)))
+    }
+
+    /// Answers a query about the whole group that `shard` addresses.
+    fn answer_of_group(
+        &self,
+        shard: &ShardKey,
+        answer: impl FnOnce(&World) -> Result<Bytes, Refusal>,
+    ) -> Bytes {
+        let group = shard.address().unwrap_or_else(|| self.home(shard));
+        let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
+        let world = worlds.get(group.number() as usize);
+        let world = world.ok_or_else(|| Refusal::malformed("its group does not exist"));
+        world.and_then(|world| answer(world)).unwrap_or_else(|it| envelope::encode_refusal(&it))
     }
 
     /// Answers the query [`OUTBOXES`](wire::OUTBOXES).

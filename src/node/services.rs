@@ -9,7 +9,7 @@ use quorate_shard::access::Access;
 use quorate_shard::moves::Moves;
 use quorate_shard::state::{Emits, Replicated};
 use quorate_state::database::{self, Database};
-use quorate_state::{EffectHandler, State, Types, run_effects_until};
+use quorate_state::{EffectHandler, State, States, Types, run_effects_until};
 #[cfg(feature = "watch")]
 use quorate_watch::{Watch, WatchError, WatchOptions};
 
@@ -144,6 +144,35 @@ impl Node<Namespaces> {
     /// ```
     pub fn state<T: Replicated>(&self, namespace: &crate::ShardKey) -> State<T> {
         State::new(self.kv().clone(), namespace)
+    }
+
+    /// Iterates over the values of a type in all namespaces, such as the tenants of a service.
+    ///
+    /// ```
+    /// # use quorate::state::{Context, Replicated};
+    /// # use quorate::{Config, NodeBuilder, ShardKey};
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Record(u64);
+    /// # impl Replicated for Record {
+    /// #     const NAME: &str = "record";
+    /// #     type Command = u64;
+    /// #     type Reply = ();
+    /// #     fn apply(&mut self, score: u64, _: &Context) { self.0 = self.0.max(score); }
+    /// # }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// let node = NodeBuilder::new(Config::in_memory()).register::<Record>().open().await?;
+    /// node.state::<Record>(&ShardKey::new("acme", "pinball")?).propose(70).await?;
+    ///
+    /// let (mut records, mut lines) = (node.states::<Record>(), Vec::new());
+    /// while let Some(record) = records.next().await? {
+    ///     lines.push(format!("{}: {}", record.namespace(), record.read(|best| best.0).await?));
+    /// }
+    /// assert_eq!(lines, ["acme/pinball: 70"]);
+    /// # Ok(()) }
+    /// ```
+    pub fn states<T: Replicated>(&self) -> States<T> {
+        States::new(self.kv().clone())
     }
 
     /// Runs `handler` for the [effects](crate::state::Emits) of `T`, until the node is closed.

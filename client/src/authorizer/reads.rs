@@ -309,7 +309,7 @@ fn need_of_query<'a>(shard: &'a ShardKey, query: &[u8]) -> Need<'a> {
         Need::ClusterAdmin(shard)
     } else if access::is_revocations_query(query) {
         Need::Position(shard)
-    } else if wire::is_outboxes_query(query) {
+    } else if wire::lists_namespaces(query) {
         Need::Whole(shard)
     } else {
         Need::Namespace(Right::Read, shard)

@@ -14,6 +14,7 @@ mod place;
 mod retries;
 mod since;
 mod state;
+mod states;
 mod types;
 mod untyped;
 mod verifier;
@@ -25,6 +26,7 @@ pub use effects::handler::{Effect, EffectHandler, WithCommand};
 #[doc(hidden)]
 pub use effects::{run_effects, run_effects_until};
 pub use state::State;
+pub use states::States;
 pub use types::Types;
 #[doc(hidden)]
 pub use untyped::Untyped;

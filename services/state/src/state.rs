@@ -39,6 +39,11 @@ impl<T: Replicated> State<T> {
         }
     }
 
+    /// Returns the namespace of the value.
+    pub const fn namespace(&self) -> &ShardKey {
+        &self.untyped.namespace
+    }
+
     /// Returns a handle whose calls give up after `within`. The default is ten seconds.
     #[must_use]
     pub fn within(&self, within: Duration) -> Self {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::encoding::unstable::Unstable;
 use super::schema::Schema;
 use super::variants;
+use super::wire::PAGE_MAX;
 use crate::envelope;
 use crate::group::world::World;
 
@@ -180,9 +181,10 @@ pub(crate) enum NotActive {
 }
 
 /// What one node holds of a type in a group.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Usage {
-    pub(super) values: u64,
+    /// The namespaces that have a value.
+    pub(super) namespaces: BTreeSet<ShardKey>,
     pub(super) stored_bytes: u64,
 }
 
@@ -226,7 +228,16 @@ impl GroupTypes {
     }
 
     pub(super) fn has_values(&self) -> bool {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner).values().any(|it| it.values > 0)
+        let usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        usage.values().any(|it| !it.namespaces.is_empty())
+    }
+
+    /// Returns a page of the namespaces that have a value of the type `name`.
+    pub(crate) fn namespaces(&self, name: &'static str, after: Option<&ShardKey>) -> Vec<ShardKey> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.with_usage(name, |usage| {
+            usage.namespaces.range::<ShardKey, _>(range).take(PAGE_MAX).cloned().collect()
+        })
     }
 
     /// Like [`Catalog::version_for`], but returns `None` instead of an error if the type is not

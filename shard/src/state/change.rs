@@ -34,7 +34,8 @@ pub(super) fn command(
             let mut value = own.create(&types.group);
             let reply = value.apply_encoded(command, circumstances).map_err(malformed)?;
             state.values.insert(own.name, value, Encoding::Plain);
-            types.group.with_usage(own.name, |usage| usage.values += 1);
+            let namespace = context.shard().clone();
+            types.group.with_usage(own.name, |usage| usage.namespaces.insert(namespace));
             reply
         }
     };

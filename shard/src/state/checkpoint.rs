@@ -84,7 +84,7 @@ impl TypesState {
     }
 
     pub(super) fn removed(&mut self, shard: &Arc<Shard>, name: &'static str) {
-        self.group.with_usage(name, |usage| usage.values -= 1);
+        self.group.with_usage(name, |usage| usage.namespaces.remove(shard.key()));
         self.group.unstorable().remove(&(shard.key().clone(), name));
         self.changed(shard, name);
     }

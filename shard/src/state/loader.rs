@@ -124,7 +124,7 @@ impl<'a> ValueLoader<'a> {
         }
         state.values.insert(own.name, value, encoding);
         outbox::list(group, own.name, shard.key(), ShardView { state: &state });
-        group.with_usage(own.name, |usage| usage.values += 1);
+        group.with_usage(own.name, |usage| usage.namespaces.insert(shard.key().clone()));
         corrections.extend(changes);
         Ok(())
     }

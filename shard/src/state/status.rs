@@ -94,7 +94,9 @@ pub(crate) fn of_group(
 ) -> Vec<TypeStatus> {
     let catalog = types.catalog();
     let statuses = registry.iter().map(|own| {
-        let (active, usage) = (catalog.active.get(own.name), types.with_usage(own.name, |it| *it));
+        let active = catalog.active.get(own.name);
+        let (values, stored_bytes) =
+            types.with_usage(own.name, |it| (it.namespaces.len() as u64, it.stored_bytes));
         let announced = catalog.announced.iter();
         let (shape, hash) = (catalog.shape(own.name), own.shape.hash);
         let same_shape =
@@ -115,8 +117,8 @@ pub(crate) fn of_group(
             is_current: active.is_some_and(|active| active.includes(&own.definition))
                 && shape.is_none_or(|shape| shape.hash == hash),
             waits_for: Vec::new(),
-            values: usage.values,
-            stored_bytes: usage.stored_bytes,
+            values,
+            stored_bytes,
             is_database,
             dropped_commands: dropped.cloned().collect(),
             definition: own.definition.clone(),

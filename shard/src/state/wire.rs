@@ -64,6 +64,13 @@ pub const OUTBOXES: u16 = 155;
 pub const POSITIONED: u16 = 156;
 /// The query `(type, id)`. Like [`EFFECTS`], but lists the effects after that id.
 pub const EFFECTS_AFTER: u16 = 159;
+/// The query `(type, after)`, to any namespace of a group. The answer lists the next namespaces of
+/// that group that have a value. It shares its number with an operation, because a wider range of
+/// kinds would change hashed refusals.
+pub const NAMESPACES: u16 = ANNOUNCE;
+
+/// The length of each answer to [`NAMESPACES`] but the last.
+pub const PAGE_MAX: usize = 1000;
 
 pub(crate) fn is_command(operation: &[u8]) -> bool {
     matches!(envelope::open_op(operation), Ok((COMMAND | COMPLETE_EFFECT, _)))
@@ -88,9 +95,9 @@ pub fn command_in<'a>(operation: &'a [u8], name: &str) -> Option<&'a [u8]> {
     (own == name).then_some(command)
 }
 
-/// Returns whether a query is [`OUTBOXES`], which needs the right to read all namespaces.
-pub fn is_outboxes_query(query: &[u8]) -> bool {
-    query.starts_with(&envelope::header(OUTBOXES))
+/// Returns whether a query lists namespaces, and so needs the right to read all of them.
+pub fn lists_namespaces(query: &[u8]) -> bool {
+    matches!(envelope::open_op(query), Ok((OUTBOXES | NAMESPACES, _)))
 }
 
 /// The nesting of a catalog with shapes.
