@@ -14,10 +14,12 @@ mod error;
 mod etcd;
 mod http;
 mod located;
+mod nesting;
 mod origin;
 mod sections;
 mod settings;
 mod source;
+mod text;
 mod variables;
 
 use std::collections::BTreeMap;
@@ -62,8 +64,27 @@ pub(crate) type Table<'de> = Option<Box<dyn erased_serde::Deserializer<'de> + Se
 /// assert!(error.to_string().starts_with(expected));
 /// # Ok::<(), quorate::ConfigError>(())
 /// ```
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+///
+/// # Inside your own configuration
+///
+/// A `Config` can be a field of your struct, in TOML, JSON or any other self-describing format. It
+/// has the keys of a file. Relative paths are relative to the working directory, or to `base_dir`.
+///
+/// ```
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct Settings {
+///     port: u16,
+///     quorate: quorate::Config,
+/// }
+///
+/// let settings: Settings = toml::from_str("port = 8080\nquorate.node.id = 2")?;
+/// assert_eq!(serde_json::to_string(&settings)?, r#"{"port":8080,"quorate":{"node":{"id":2}}}"#);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// Serialising writes the keys that were set or changed, with absolute paths. It fails if the
+/// configuration holds the text of a secret.
+#[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Config {
     /// The node's identity and data directory.
@@ -96,13 +117,36 @@ pub struct Config {
     pub backup: BackupConfig,
     /// The text that the configuration was read from, which also holds the tables of drivers and
     /// transports.
-    #[serde(skip)]
     source: Option<Source>,
     /// The tables of drivers and transports that the program has set, by `section.name`. They hide
     /// those of `source`.
-    #[serde(skip)]
     tables: BTreeMap<String, toml::Table>,
     /// The origin of each key that was set explicitly.
+    origins: BTreeMap<String, Origin>,
+}
+
+/// The serde form of the sections, without the tables of drivers and transports.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Config", default = "Config::default", deny_unknown_fields)]
+struct Sections {
+    node: NodeConfig,
+    driver: DriverConfig,
+    transport: TransportConfig,
+    cluster: ClusterConfig,
+    shard: ShardConfig,
+    limits: LimitsConfig,
+    checkpoint: CheckpointConfig,
+    snapshot: SnapshotConfig,
+    log: LogConfig,
+    retain: RetainConfig,
+    cold: ColdConfig,
+    http: HttpConfig,
+    etcd: EtcdConfig,
+    backup: BackupConfig,
+    #[serde(skip)]
+    source: Option<Source>,
+    #[serde(skip)]
+    tables: BTreeMap<String, toml::Table>,
     #[serde(skip)]
     origins: BTreeMap<String, Origin>,
 }
@@ -186,6 +230,16 @@ impl Config {
         #[cfg(feature = "hosted")]
         if let Ok(Some(stored)) = quorate_host::data_dir_info(&self.node.data_dir) {
             self.node.id = stored.node.number();
+        }
+    }
+
+    /// Resolves the paths that are set against `directory`, except the data directory.
+    fn resolve(&mut self, directory: &Path) {
+        self.http.resolve(directory);
+        self.etcd.resolve(directory);
+        self.backup.resolve(directory);
+        if !self.cluster.secret_file.as_os_str().is_empty() {
+            self.cluster.secret_file = directory.join(&self.cluster.secret_file);
         }
     }
 
@@ -311,11 +365,12 @@ impl Config {
     }
 }
 
-/// Converts the configuration to a table. Fails if TOML cannot represent a value set in code.
-fn table(config: &Config) -> Result<toml::Table, String> {
-    toml::Table::try_from(config).map_err(|error| {
-        format!("cannot be applied because TOML cannot represent a value set in code: {error}")
-    })
+/// Converts the sections to a table. Fails if TOML cannot represent a value set in code.
+fn table(config: &Config) -> Result<toml::Table, toml::ser::Error> {
+    #[derive(Serialize)]
+    #[serde(transparent)]
+    struct Common<'a>(#[serde(with = "Sections")] &'a Config);
+    toml::Table::try_from(Common(config))
 }
 
 /// Returns all keys and values, or an empty map if TOML cannot represent one of the values.

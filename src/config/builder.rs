@@ -2,19 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use serde::Deserialize;
 use toml::Value;
 use toml::de::{DeTable, DeValue};
 
 use super::cluster::SecretText;
 use super::source::{PLUGGED, Source};
-use super::{Config, ConfigError, Origin, leaves, table, variables};
+use super::{Config, ConfigError, Origin, Sections, leaves, table, text, variables};
 
 /// Maximum size of a configuration file, to avoid reading a large data file passed by mistake.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The key that replaces the directory of the file as the base of its relative paths.
+pub(super) const BASE_DIR: &str = "base_dir";
 
 /// Builds a configuration from a file, the environment and individual settings.
 ///
@@ -23,6 +25,8 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Clone, Debug, Default)]
 pub struct ConfigBuilder {
     source: Option<Source>,
+    /// The file that the environment names. `source` takes precedence.
+    default_file: Option<PathBuf>,
     settings: Vec<Setting>,
     secret: Option<SecretText>,
 }
@@ -42,6 +46,21 @@ impl Config {
     /// Returns the first problem, with its location and the expected value.
     pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
         Self::builder().text("configuration", text).build()
+    }
+
+    /// Reads the file that `QUORATE_CONFIG` names, if any, and the other `QUORATE_*` variables.
+    ///
+    /// ```
+    /// let config = quorate::Config::from_env()?;
+    /// println!("driver {}, from {}", config.driver.kind, config.origin("driver.kind"));
+    /// # Ok::<(), quorate::ConfigError>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the first problem, with its location and the expected value.
+    pub fn from_env() -> Result<Self, ConfigError> {
+        Self::builder().environment(std::env::vars_os())?.build()
     }
 
     /// Returns a builder that combines a file, the environment and individual settings.
@@ -88,7 +107,8 @@ impl ConfigBuilder {
     /// Reads the `QUORATE_*` settings from `variables`, typically [`std::env::vars_os`].
     ///
     /// For example, `QUORATE_NODE_DATA_DIR` sets `data_dir` in `[node]`. `QUORATE_SECRET` holds the
-    /// text of the [cluster's secret](crate::ClusterConfig).
+    /// text of the [cluster's secret](crate::ClusterConfig). `QUORATE_CONFIG` names the file,
+    /// unless the builder gets a [`file`](Self::file) or a [`text`](Self::text).
     ///
     /// # Errors
     ///
@@ -103,6 +123,8 @@ impl ConfigBuilder {
             let Some(variable) = variable.to_str() else { continue };
             if variable == variables::SECRET_VARIABLE {
                 self.secret = Some(SecretText(value.to_string_lossy().into()));
+            } else if variable == variables::FILE_VARIABLE && !value.is_empty() {
+                self.default_file = Some(PathBuf::from(&value));
             }
             let Some(key) = variables::key_of(variable, &keys)? else { continue };
             let origin = Origin::Environment { variable: variable.into() };
@@ -133,7 +155,10 @@ impl ConfigBuilder {
     /// # Errors
     ///
     /// Returns the first problem, with its location and the expected value.
-    pub fn build(self) -> Result<Config, ConfigError> {
+    pub fn build(mut self) -> Result<Config, ConfigError> {
+        if let Some(file) = self.default_file.take().filter(|_| self.source.is_none()) {
+            self = self.file(file)?;
+        }
         let mut config = match self.source {
             None => Config::default(),
             Some(source) => read(source)?,
@@ -149,9 +174,16 @@ impl ConfigBuilder {
 }
 
 /// Parses the common sections of a configuration text.
-fn read(source: Source) -> Result<Config, ConfigError> {
-    let mut root = DeTable::parse(&source.text)
+pub(super) fn read(mut source: Source) -> Result<Config, ConfigError> {
+    let text = Arc::clone(&source.text);
+    let mut root = DeTable::parse(&text)
         .map_err(|error| source.problem(error.span().unwrap_or(0..0), error.message().into()))?;
+    if let Some(base) = root.get_mut().remove(BASE_DIR) {
+        let Some(path) = base.get_ref().as_str() else {
+            return Err(source.problem(base.span(), format!("{BASE_DIR} must be a path")));
+        };
+        source.directory = Some(source.directory.unwrap_or_default().join(path));
+    }
     let mut origins = BTreeMap::new();
     source.note_origins("", root.get_ref(), &mut origins)?;
     for section in PLUGGED {
@@ -165,7 +197,7 @@ fn read(source: Source) -> Result<Config, ConfigError> {
                 .collect();
         }
     }
-    let mut config = Config::deserialize(toml::de::Deserializer::from(root))
+    let mut config = Sections::deserialize(toml::de::Deserializer::from(root))
         .map_err(|error| source.problem(error.span().unwrap_or(0..0), error.message().into()))?;
     let directory = source.directory.clone();
     (config.origins, config.source) = (origins, Some(source));
@@ -184,12 +216,7 @@ fn read(source: Source) -> Result<Config, ConfigError> {
         }
     }
     if let Some(directory) = &directory {
-        config.http.resolve(directory);
-        config.etcd.resolve(directory);
-        config.backup.resolve(directory);
-        if config.cluster.has_secret() {
-            config.cluster.secret_file = directory.join(&config.cluster.secret_file);
-        }
+        config.resolve(directory);
     }
     Ok(config)
 }
@@ -203,7 +230,9 @@ impl Setting {
             value: value.clone(),
             problem,
         };
-        let mut all = table(&config).map_err(refuse)?;
+        let mut all = table(&config).map_err(|error| {
+            refuse(format!("cannot be applied because TOML cannot represent a value: {error}"))
+        })?;
         let slot = key
             .split_once('.')
             .and_then(|(section, key)| all.get_mut(section)?.as_table_mut()?.get_mut(key))
@@ -225,43 +254,12 @@ impl Setting {
             _ => Value::String(value.clone()),
         };
         // Reading `all` directly would compile a second decoder for every section.
-        let mut changed: Config = toml::from_str(&assignments(&all).join("\n"))
+        let mut changed = toml::de::Deserializer::parse(&text::of(&all))
+            .and_then(Sections::deserialize)
             .map_err(|error| refuse(error.message().to_string()))?;
         changed.source = config.source;
         changed.origins = config.origins;
         changed.origins.insert(key, origin);
         Ok(changed)
     }
-}
-
-/// Writes each entry of `table` as `KEY = VALUE` in TOML.
-fn assignments(table: &toml::Table) -> Vec<String> {
-    table.iter().map(|(key, value)| format!("{} = {}", quoted(key), literal(value))).collect()
-}
-
-/// Unlike the values that `config show` prints, this parses again, whatever the text contains.
-fn literal(value: &Value) -> String {
-    match value {
-        Value::String(text) => quoted(text),
-        Value::Integer(number) => number.to_string(),
-        Value::Float(number) => format!("{number:?}").to_lowercase(),
-        Value::Boolean(flag) => flag.to_string(),
-        Value::Datetime(time) => time.to_string(),
-        Value::Array(values) => {
-            format!("[{}]", Vec::from_iter(values.iter().map(literal)).join(","))
-        }
-        Value::Table(table) => format!("{{{}}}", assignments(table).join(",")),
-    }
-}
-
-fn quoted(text: &str) -> String {
-    let mut quoted = String::from('"');
-    for letter in text.chars() {
-        if letter.is_ascii_control() || matches!(letter, '"' | '\\') {
-            quoted += &format!("\\u{:04x}", u32::from(letter));
-        } else {
-            quoted.push(letter);
-        }
-    }
-    quoted + "\""
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::origin::Origin;
+use super::variables::hint;
 
 /// An error from loading or validating a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,8 +45,8 @@ pub enum ConfigError {
     },
     /// An environment variable looks like a misspelt setting.
     #[error(
-        "environment variable {variable} is unknown; did you mean {}? known variables: {}",
-        nearest(.variable, .known), .known.join(", ")
+        "environment variable {variable} is unknown; {}",
+        hint(.variable, .known).unwrap_or_default()
     )]
     UnknownVariable {
         /// The name of the variable.
@@ -56,14 +57,3 @@ pub enum ConfigError {
 }
 
 quorate_replicator::into_error!(ConfigError, Invalid);
-
-/// Returns the known name that shares the longest prefix plus suffix with `name`.
-fn nearest<'a>(name: &str, known: &'a [String]) -> &'a str {
-    let shared = |candidate: &str| {
-        let ahead = name.bytes().zip(candidate.bytes()).take_while(|(a, b)| a == b).count();
-        let behind =
-            name.bytes().rev().zip(candidate.bytes().rev()).take_while(|(a, b)| a == b).count();
-        ahead + behind
-    };
-    known.iter().max_by_key(|candidate| shared(candidate)).map_or("", String::as_str)
-}

@@ -9,9 +9,12 @@ const VARIABLE_PREFIX: &str = "QUORATE_";
 /// The variable with the text of the cluster's secret. It is no setting, so nothing prints it.
 pub(super) const SECRET_VARIABLE: &str = "QUORATE_SECRET";
 
+/// The variable that names the configuration file.
+pub(super) const FILE_VARIABLE: &str = "QUORATE_CONFIG";
+
 /// Variables with that prefix that are not settings. Most name files of the binary.
 const OTHER_VARIABLES: [&str; 4] =
-    ["QUORATE_CONFIG", "QUORATE_CONNECT", "QUORATE_CREDENTIAL", SECRET_VARIABLE];
+    [FILE_VARIABLE, "QUORATE_CONNECT", "QUORATE_CREDENTIAL", SECRET_VARIABLE];
 
 /// The prefix of variables reserved for test suites.
 const TEST_PREFIX: &str = "QUORATE_TEST_";
@@ -35,14 +38,12 @@ pub(super) fn key_of<'a>(
     if is_kubernetes_service_variable(variable) {
         return Ok(None);
     }
-    if !keys.iter().any(|key| resembles(variable, key)) {
+    let known = Vec::from_iter(keys.iter().map(|key| variable_of(key)));
+    if hint(variable, &known).is_none() {
         tracing::warn!("ignoring environment variable {variable}: it is not a setting");
         return Ok(None);
     }
-    Err(ConfigError::UnknownVariable {
-        variable: variable.into(),
-        known: keys.iter().map(|key| variable_of(key)).collect(),
-    })
+    Err(ConfigError::UnknownVariable { variable: variable.into(), known })
 }
 
 /// Returns the name of the environment variable that sets `key`.
@@ -50,19 +51,34 @@ fn variable_of(key: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", key.replace('.', "_").to_uppercase())
 }
 
-/// Whether a variable was probably meant to set this key, or a driver's or transport's table.
-fn resembles(variable: &str, key: &str) -> bool {
+/// Returns what to write instead of an unknown variable, if it was probably meant as a setting.
+pub(super) fn hint(variable: &str, known: &[String]) -> Option<String> {
+    let name = |variable: &str| variable.trim_start_matches(VARIABLE_PREFIX).to_lowercase();
+    let own = name(variable);
+    let near = known.iter().filter_map(|known| Some((typos(&own, &name(known))?, known)));
+    if let Some((_, nearest)) = near.min() {
+        return Some(format!("did you mean {nearest}?"));
+    }
+    let section = own.split('_').next().filter(|section| PLUGGED.contains(section))?;
+    Some(format!(
+        "{} selects the {section}, and its settings have no variables; write them into the table \
+         [{section}.NAME] of the file that {FILE_VARIABLE} names",
+        variable_of(&format!("{section}.kind"))
+    ))
+}
+
+/// Returns the number of wrong characters, if `name` is a misspelling of `known`.
+fn typos(name: &str, known: &str) -> Option<usize> {
     /// A misspelt name has at most one wrong character in this many.
     const CHARACTERS_PER_TYPO: usize = 5;
 
-    let name = variable.trim_start_matches(VARIABLE_PREFIX).to_lowercase();
-    let is_near = |known: &str| edit_distance(&name, known) <= known.len() / CHARACTERS_PER_TYPO;
-    let Some((section, field)) = key.split_once('.') else { return false };
-    let is_plugged = PLUGGED.contains(&section) && name.split('_').next() == Some(section);
+    let (section, field) = known.split_once('_')?;
     // Scripts may have their own variables with names as common as `QUORATE_LISTEN`.
-    let omits_section =
-        !["backup", "cluster", "cold", "etcd", "http"].contains(&section) && is_near(field);
-    is_plugged || omits_section || is_near(&format!("{section}_{field}"))
+    let may_omit_section = !["backup", "cluster", "cold", "etcd", "http"].contains(&section);
+    let typos = |known: &str| {
+        Some(edit_distance(name, known)).filter(|it| *it <= known.len() / CHARACTERS_PER_TYPO)
+    };
+    typos(known).or_else(|| typos(field).filter(|_| may_omit_section))
 }
 
 /// Returns the Levenshtein distance of two names, in bytes.

@@ -1,0 +1,107 @@
+//! A [`Config`] as a field of the application's own configuration.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+use toml::{Table, Value};
+
+use super::builder::{self, BASE_DIR};
+use super::source::{PLUGGED, Source};
+use super::{Config, ConfigError, Origin, leaves, table, text};
+
+/// Why a configuration cannot be serialised.
+#[derive(Debug, thiserror::Error)]
+enum Unwritable {
+    #[error("the configuration holds the cluster's secret; use cluster.secret_file instead")]
+    Secret,
+    #[error("backup.url may hold a password; pass keys in the environment instead")]
+    Password,
+    #[error("the configuration has a value that TOML cannot represent: {0}")]
+    Value(#[from] toml::ser::Error),
+    #[error("the working directory, to which paths are relative, is unknown: {0}")]
+    Directory(#[from] std::io::Error),
+}
+
+impl Serialize for Config {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        written(self).map_err(ser::Error::custom)?.serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Config {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        read(&Table::deserialize(from)?).map_err(de::Error::custom)
+    }
+}
+
+/// Leaves the ranges to the opening of the node, because the program may still add a secret.
+fn read(table: &Table) -> Result<Config, ConfigError> {
+    let (name, text) = ("nested configuration".into(), text::of(table).into());
+    let mut config = builder::read(Source { name, text, directory: None })?;
+    config.follow_secret();
+    Ok(config)
+}
+
+/// Returns the keys that were set or changed, with paths that mean the same in any directory.
+fn written(config: &Config) -> Result<Table, Unwritable> {
+    if config.cluster.secret.is_some() {
+        return Err(Unwritable::Secret);
+    } else if config.backup.url_may_be_secret() {
+        return Err(Unwritable::Password);
+    }
+    let (own, defaults) = (leaves(config), leaves(&Config::default()));
+    let is_set = |key: &str| config.origin(key) != Origin::Default || own[key] != defaults[key];
+    let (mut resolved, working) = (config.clone(), std::env::current_dir()?);
+    // This fails before the join can hide a path that is not UTF-8.
+    table(config)?;
+    resolved.resolve(&working);
+    if is_set("node.data_dir") && !config.node.data_dir.as_os_str().is_empty() {
+        resolved.node.data_dir = working.join(&config.node.data_dir);
+    }
+    let mut root = table(&resolved)?;
+    for (section, keys) in &mut root {
+        if let Value::Table(keys) = keys {
+            keys.retain(|key, _| is_set(&format!("{section}.{key}")));
+        }
+    }
+    let mut has_tables = false;
+    for section in PLUGGED {
+        let tables = plugged(config, section);
+        has_tables |= !tables.is_empty();
+        root[section].as_table_mut().expect("each section is a table").extend(tables);
+    }
+    root.retain(|_, keys| keys.as_table().is_none_or(|keys| !keys.is_empty()));
+    // Only a driver or transport knows which of its keys are paths, and their defaults.
+    if let Some(base) = config.directory().or_else(|| has_tables.then_some(Path::new(""))) {
+        let base: PathBuf = working.join(base).components().collect();
+        root.insert(BASE_DIR.into(), Value::try_from(base)?);
+    }
+    Ok(root)
+}
+
+/// Returns the tables `[section.NAME]` by name.
+fn plugged(config: &Config, section: &str) -> Table {
+    let of_file = |source: &Source| source.text.parse::<Table>().ok()?.remove(section);
+    let mut tables = match config.source.as_ref().and_then(of_file) {
+        Some(Value::Table(keys)) => keys,
+        _ => Table::new(),
+    };
+    tables.retain(|_, value| value.is_table());
+    for (key, table) in &config.tables {
+        if let Some((_, name)) = key.split_once('.').filter(|(own, _)| *own == section) {
+            tables.insert(name.into(), without_defaults(key, table.clone()).into());
+        }
+    }
+    tables
+}
+
+/// `set_driver` sets every key, and a validator generates no key file that a table names.
+#[cfg_attr(not(feature = "quorum"), expect(unused, reason = "no other driver tells them apart"))]
+fn without_defaults(key: &str, mut table: Table) -> Table {
+    #[cfg(feature = "quorum")]
+    if key == "driver.quorum" {
+        let defaults = Table::try_from(crate::QuorumConfig::default()).unwrap_or_default();
+        table.retain(|key, value| defaults.get(key) != Some(value));
+    }
+    table
+}
