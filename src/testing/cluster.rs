@@ -1,10 +1,12 @@
 //! A cluster for scripted tests.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Clock, Error, ErrorKind, NodeId, Transport};
+use quorate_replicator::{Clock, Error, ErrorKind, NodeId, StateMachine, Transport};
 use quorate_shard::ShardsBuilder;
 use quorate_shard::state::Replicated;
 use quorate_storage::{Keep, SimDisk};
@@ -12,7 +14,7 @@ use quorate_transport_memory::{LinkFaults, MemoryHub, MemoryTransport};
 use tokio::time::{Instant, sleep};
 
 use super::recipe::Recipe;
-use crate::{Config, Drivers, Node};
+use crate::{Config, Drivers, Namespaces, Node, NodeBuilder, NodeError};
 
 /// The most nodes of a cluster. Each has a simulated disk of about 32 MiB.
 const SIZE_MAX: u64 = 16;
@@ -54,17 +56,18 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug)]
-pub struct Cluster {
+pub struct Cluster<S = Namespaces> {
     recipe: Recipe,
+    open: Box<dyn Fn(NodeId, NodeBuilder) -> Opening<S> + Send + Sync>,
     hub: MemoryHub,
     disks: BTreeMap<NodeId, SimDisk>,
-    running: BTreeMap<NodeId, Running>,
+    running: BTreeMap<NodeId, Running<S>>,
 }
 
-#[derive(Debug)]
-struct Running {
-    node: Arc<Node>,
+type Opening<S> = Pin<Box<dyn Future<Output = Result<Node<S>, NodeError>> + Send>>;
+
+struct Running<S> {
+    node: Arc<Node<S>>,
     transport: Arc<MemoryTransport>,
 }
 
@@ -139,7 +142,52 @@ impl ClusterBuilder {
     ///
     /// Outside of a tokio runtime with timers.
     pub async fn start(self) -> Result<Cluster, Error> {
-        let Self(recipe) = self;
+        self.launch(|_, builder| Box::pin(builder.open())).await
+    }
+
+    /// Like [`start`](Self::start), with [`Stateless`](crate::Stateless), a
+    /// [database](crate::database) or a custom state machine, which `machine` creates at each start
+    /// of a node.
+    ///
+    /// A database's own files are not simulated, so a crash loses nothing that it has written.
+    ///
+    /// ```
+    /// use quorate::testing::Cluster;
+    /// use quorate::{ShardKey, Stateless};
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// let cluster = Cluster::builder("local", 1).start_with(|_id| Stateless).await?;
+    /// let node = cluster.node(cluster.leader().await?);
+    /// let frame = node.frame(&ShardKey::new("acme", "audit")?, "any bytes");
+    /// assert!(node.propose(&frame).await?.accepted().is_some());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As `start`, or the builder has types or shards, which only the built-in store can use.
+    ///
+    /// # Panics
+    ///
+    /// As `start`.
+    pub async fn start_with<M: Into<Box<dyn StateMachine>>>(
+        self,
+        machine: impl Fn(NodeId) -> M + Send + Sync + 'static,
+    ) -> Result<Cluster<()>, Error> {
+        if !self.0.shards.is_empty() {
+            let problem = "`start_with` replaces the store that `register` and `shards` extend; \
+                           remove these calls, or use `start`";
+            return Err(Error::new(ErrorKind::Invalid, problem));
+        }
+        self.launch(move |id, builder| Box::pin(builder.open_with(machine(id).into()))).await
+    }
+
+    async fn launch<S>(
+        self,
+        open: impl Fn(NodeId, NodeBuilder) -> Opening<S> + Send + Sync + 'static,
+    ) -> Result<Cluster<S>, Error> {
+        let (Self(recipe), open) = (self, Box::new(open));
         check_size(recipe.size)?;
         let flavor = tokio::runtime::Handle::current().runtime_flavor();
         if flavor != tokio::runtime::RuntimeFlavor::CurrentThread {
@@ -153,7 +201,7 @@ impl ClusterBuilder {
         let delay = Duration::from_millis(1)..=Duration::from_millis(5);
         hub.set_faults(&LinkFaults::none().delay(delay))?;
         let disks = recipe.founders().map(|id| (id, SimDisk::new(recipe.seed))).collect();
-        let mut cluster = Cluster { recipe, hub, disks, running: BTreeMap::new() };
+        let mut cluster = Cluster { recipe, open, hub, disks, running: BTreeMap::new() };
         for id in cluster.ids() {
             cluster.restart(id).await?;
         }
@@ -172,7 +220,9 @@ impl Cluster {
     pub fn builder(driver: &str, size: u64) -> ClusterBuilder {
         ClusterBuilder(Recipe::new(driver, size))
     }
+}
 
+impl<S> Cluster<S> {
     /// Returns the ids of all nodes, including those that have crashed.
     pub fn ids(&self) -> Vec<NodeId> {
         self.disks.keys().copied().collect()
@@ -184,32 +234,29 @@ impl Cluster {
     ///
     /// The node has crashed, or is not in the cluster.
     #[track_caller]
-    pub fn node(&self, id: NodeId) -> &Node {
+    pub fn node(&self, id: NodeId) -> &Node<S> {
         self.running(id)
     }
 
     /// Like [`node`](Self::node), for code that keeps the node, such as the state of a server. Get
     /// it again after a restart.
     #[track_caller]
-    pub fn shared_node(&self, id: NodeId) -> Arc<Node> {
+    pub fn shared_node(&self, id: NodeId) -> Arc<Node<S>> {
         Arc::clone(self.running(id))
     }
 
     #[track_caller]
-    fn running(&self, id: NodeId) -> &Arc<Node> {
+    fn running(&self, id: NodeId) -> &Arc<Node<S>> {
         let Some(running) = self.running.get(&id) else { panic!("{id} is not running") };
         &running.node
     }
 
     /// Returns the running nodes, in the order of their ids.
-    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub fn nodes(&self) -> impl Iterator<Item = &Node<S>> {
         self.running.values().map(|running| &*running.node)
     }
 
-    /// Waits until a node leads group 0 and reaches a quorum.
-    ///
-    /// With `quorum`, that is the proposer. Idle validators keep a proposer that has failed; the
-    /// result is then another validator that reaches a quorum.
+    /// Waits until a node leads group 0 and reaches a quorum. With `quorum`, that is the proposer.
     ///
     /// # Errors
     ///
@@ -220,11 +267,6 @@ impl Cluster {
             for (id, Running { node, .. }) in &self.running {
                 let leads = || node.status().groups[0].leader == Some(*id);
                 if leads() && node.ready(CONFIRM_TIMEOUT).await.is_ok() && leads() {
-                    return Ok(*id);
-                }
-            }
-            for (id, Running { node, .. }) in &self.running {
-                if !self.recipe.elects_leader() && node.ready(CONFIRM_TIMEOUT).await.is_ok() {
                     return Ok(*id);
                 }
             }
@@ -273,8 +315,8 @@ impl Cluster {
         self.crash(id).await;
         let transport = self.hub.connect(id);
         let builder = self.recipe.builder(id, self.disk(id))?;
-        let node =
-            builder.transport((self.recipe.transport)(Arc::clone(&transport) as _)).open().await?;
+        let builder = builder.transport((self.recipe.transport)(Arc::clone(&transport) as _));
+        let node = (self.open)(id, builder).await?;
         self.running.insert(id, Running { node: Arc::new(node), transport });
         Ok(())
     }
@@ -312,6 +354,12 @@ impl Cluster {
 
     fn disk(&self, id: NodeId) -> SimDisk {
         self.disks.get(&id).unwrap_or_else(|| panic!("{id} is not in the cluster")).clone()
+    }
+}
+
+impl<S> fmt::Debug for Cluster<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a cluster of {:?}, of which {:?} run", self.recipe, self.running.keys())
     }
 }
 

@@ -46,10 +46,6 @@ impl Recipe {
         }
     }
 
-    pub(super) fn elects_leader(&self) -> bool {
-        self.driver != "quorum"
-    }
-
     pub(super) fn founders(&self) -> impl Iterator<Item = NodeId> {
         (1..=self.size).map(NodeId::new)
     }
