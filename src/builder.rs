@@ -20,6 +20,7 @@ use crate::revocations::Revocations;
 use crate::services::with_verifier;
 use crate::tasks::Tasks;
 use crate::transports::Transports;
+use crate::unstarted::Unstarted;
 use crate::{Config, ConfigError, Drivers, Node, NodeError, builtin, dropped_nodes, preflight};
 
 /// Builds a node with custom drivers, transports, shard services or a custom clock.
@@ -116,6 +117,26 @@ impl NodeBuilder {
     #[must_use]
     pub fn register<T: Replicated>(mut self) -> Self {
         self.types.push(ShardsBuilder::register::<T>);
+        self
+    }
+
+    /// Makes opening return without a quorum, so that the program can serve its diagnostics.
+    ///
+    /// Until the node is [ready](Node::ready), its status says what it waits for, calls wait or
+    /// time out, and local reads may see an old state. A node with a [secret](crate::ClusterConfig)
+    /// and no data still waits until it has found its cluster.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// let node = quorate::NodeBuilder::new(quorate::Config::in_memory()).no_wait().open().await?;
+    /// println!("{}", node.status().health);
+    /// node.ready(std::time::Duration::from_secs(60)).await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub const fn no_wait(mut self) -> Self {
+        self.config.node.open_within = Duration::ZERO;
         self
     }
 
@@ -383,6 +404,7 @@ impl NodeBuilder {
             Ok(Opened {
                 backend,
                 transport: transport.clone(),
+                unstarted: Unstarted::watch(&config, &clock),
                 clock,
                 reports,
                 revocations,

@@ -189,6 +189,7 @@ mod services;
 mod start_file;
 mod tasks;
 mod transports;
+mod unstarted;
 #[cfg(feature = "quorum")]
 mod validator;
 

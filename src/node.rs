@@ -20,7 +20,7 @@ mod shared;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate_events::EventStore;
 use quorate_lock::Locks;
@@ -97,6 +97,7 @@ pub(crate) struct Opened {
     pub(crate) operators: Vec<String>,
     pub(crate) administrators: crate::administrators::Administrators,
     pub(crate) directory: Directory,
+    pub(crate) unstarted: Arc<crate::unstarted::Unstarted>,
     #[cfg(feature = "quic")]
     pub(crate) life: Arc<crate::life::Life>,
     #[cfg(all(feature = "raft", feature = "quic"))]
@@ -141,6 +142,7 @@ impl Node<()> {
             shards: guards,
             administrators: opened.administrators,
             reports,
+            unstarted: opened.unstarted,
         });
         let shared = Shared {
             session: Session::new(Arc::clone(&backend)).map_err(NodeError::Random)?,
@@ -157,6 +159,7 @@ impl Node<()> {
             tasks: opened.tasks,
             operators: opened.operators,
             directory: opened.directory,
+            opened_at: SystemTime::now(),
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
@@ -192,6 +195,7 @@ impl Node<Namespaces> {
             shards: Some(shards.clone()),
             administrators: opened.administrators,
             reports,
+            unstarted: opened.unstarted,
         });
         #[cfg(feature = "quic")]
         problems.reports.measurements.set("accounts", Arc::new(measure_accounts(shards.clone())));
@@ -211,6 +215,7 @@ impl Node<Namespaces> {
             tasks: opened.tasks,
             operators: opened.operators,
             directory: opened.directory,
+            opened_at: SystemTime::now(),
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]

@@ -97,6 +97,8 @@ pub enum ProblemKind {
     NodeRunsTwice,
     /// Every client has all rights, because there is no access rule and no `cluster.admin`.
     AccessOpen,
+    /// The configuration asks for backups or a port, and the program does not start that service.
+    ServiceNotRunning,
 }
 
 impl ProblemKind {
@@ -147,6 +149,7 @@ impl ProblemKind {
         Self::FramesNotKept,
         Self::NodeRunsTwice,
         Self::AccessOpen,
+        Self::ServiceNotRunning,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -197,6 +200,7 @@ impl ProblemKind {
             Self::FramesNotKept => "frames_not_kept",
             Self::NodeRunsTwice => "node_runs_twice",
             Self::AccessOpen => "access_open",
+            Self::ServiceNotRunning => "service_not_running",
         }
     }
 
@@ -383,6 +387,11 @@ impl ProblemKind {
                 "Once all nodes are upgraded, list the clients that need all rights in \
                  `cluster.admin` on each node, and restart it. To keep the cluster open, set it to \
                  \"*\"."
+            }
+            Self::ServiceNotRunning => {
+                "Start the service in the program: `quorate_backup::Schedule` for backup.url, \
+                 `quorate_etcd_gateway::Gateway` for etcd.listen, or `quorate_http::Listener` for \
+                 http.listen. Or remove the key."
             }
             Self::NodeRunsTwice => {
                 "Stop the process that waits, and do not start it with that data again, which may \

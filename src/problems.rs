@@ -19,6 +19,7 @@ use quorate_shard::{Shards, StateLimit};
 use crate::administrators::Administrators;
 use crate::measurement::Sources;
 use crate::problem_kind::ProblemKind;
+use crate::unstarted::Unstarted;
 use crate::{disk_shortage, kept_frames};
 
 /// From this share of a limit on, a group is near it.
@@ -93,6 +94,7 @@ pub(crate) struct Problems {
     pub(crate) shards: Option<Shards>,
     pub(crate) administrators: Administrators,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) unstarted: Arc<Unstarted>,
 }
 
 impl Problems {
@@ -136,6 +138,7 @@ impl Problems {
             slow_rounds(status),
             differing_validators(status),
             self.reports.overdue_backup(),
+            self.unstarted.problem().map(|it| (ProblemKind::ServiceNotRunning, it)),
             self.administrators.problem(status, shards).map(|it| (ProblemKind::AccessOpen, it)),
             #[cfg(feature = "quic")]
             network.as_ref().and_then(|network| certificate(&network.expiry)),

@@ -81,6 +81,7 @@ impl Schedule {
         if config.url.is_empty() {
             return Ok(None);
         }
+        node.report_service("backup.url");
         if let Some(unusual) = config.unusual_path() {
             let problem = format!("this node makes no backups, because backup.url {unusual}");
             node.report_problem(ProblemKind::BackupFailing, Some(problem));

@@ -199,6 +199,14 @@ groups:
           summary: "Every client of {{ $labels.job }} has all rights."
           description: "Set `cluster.admin` on each node, to the names of the administrators or to `*`."
 
+      - alert: QuorateServiceNotRunning
+        expr: max by (job) (quorate_problem{kind="service_not_running"}) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} is configured for backups or a port that its program does not start."
+          description: "`quorate status` names the key. Start the service in the program, or remove the key."
+
       - alert: QuorateVoterSilent
         expr: max by (job) (quorate_problem{kind="voter_silent"}) == 1
         for: 1m

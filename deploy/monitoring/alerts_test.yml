@@ -299,6 +299,8 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="access_open"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="service_not_running"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="voter_silent"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="seeds_outdated"}'
@@ -328,6 +330,7 @@ tests:
           - { labels: '{alertname="QuorateOtherFounding"}', value: 1 }
           - { labels: '{alertname="QuorateNodeRunsTwice"}', value: 1 }
           - { labels: '{alertname="QuorateAccessOpen"}', value: 1 }
+          - { labels: '{alertname="QuorateServiceNotRunning"}', value: 1 }
           - { labels: '{alertname="QuorateVoterSilent"}', value: 1 }
           - { labels: '{alertname="QuorateSeedsOutdated"}', value: 1 }
           - { labels: '{alertname="QuorateStageNotStored"}', value: 1 }

@@ -69,8 +69,11 @@ pub use axum;
 pub use credentials::ValidToken;
 #[doc(hidden)]
 pub use guard::Guard;
+pub use metrics::{collector, metrics_text};
 pub use mount::Mount;
 pub use port::{Connection, Port};
+/// The version of `prometheus-client` that [`collector`] uses.
+pub use prometheus_client;
 pub use server::{Listener, Server};
 pub use server_error::ServerError;
 pub use tokens::check_tokens;

@@ -71,6 +71,7 @@ impl Mount {
     ) -> Result<Self, ServerError> {
         config.check()?;
         let (hosts, credentials) = (AllowedHosts::of(config)?, Credentials::load_tokens(config)?);
+        node.report_service("http.listen");
         let (closing, is_closing) = watch::channel(false);
         // The connections belong to the application, so a slot holds no descriptor.
         let slots = Slots::new("HTTP", config.http.connections_max as usize, usize::MAX);

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
 
 use axum::Router;
 use axum::extract::{FromRef, RawQuery, State};
@@ -92,13 +91,12 @@ where
     S: Clone + Send + Sync + 'static,
     Monitor: FromRef<S>,
 {
-    let started = SystemTime::now();
     let page = move |State(monitor), RawQuery(query), mounted| {
         page::show(monitor, history, query, mounted)
     };
     Router::new()
         .route("/", get(page))
-        .route("/metrics", get(move |State(monitor)| metrics::scrape(monitor, started)))
+        .route("/metrics", get(|State(monitor)| metrics::scrape(monitor)))
         .merge(v1::monitoring())
 }
 

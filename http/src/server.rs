@@ -115,6 +115,7 @@ impl Listener {
     /// Not generic, so that it is compiled once.
     fn serve_routes(self, served: Served) -> Result<Server, ServerError> {
         let (node, config) = (Arc::clone(&served.node), self.config.clone());
+        node.report_service("http.listen");
         self.start("HTTP", Some(&node), Guard::of(&node), |acceptor, hosts| {
             let (slots, is_closing) = (Arc::clone(&acceptor.slots), acceptor.is_closing.clone());
             let routers = Routers::new(ServerState::new(served, config, slots, is_closing));

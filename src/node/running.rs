@@ -16,19 +16,18 @@ use crate::close::CloseReport;
 impl<S: ?Sized> Node<S> {
     /// Waits until the node has applied all frames that were accepted before it was opened.
     ///
-    /// [`open`](Node::open) already waits for this, unless `node.open_within` is zero. A node with
-    /// a full disk counts as ready: it serves reads, and refuses proposals with an explanation.
+    /// [`open`](Node::open) already waits for this, except after
+    /// [`no_wait`](crate::NodeBuilder::no_wait). A node with a full disk counts as ready: it serves
+    /// reads, and refuses proposals with an explanation.
     ///
     /// ```
     /// use std::time::Duration;
     ///
-    /// use quorate::{Config, Health, Node};
+    /// use quorate::{Config, Health, NodeBuilder};
     ///
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), quorate::Error> {
-    /// let mut config = Config::in_memory();
-    /// config.node.open_within = Duration::ZERO;
-    /// let node = Node::open(config).await?;
+    /// let node = NodeBuilder::new(Config::in_memory()).no_wait().open().await?;
     /// node.ready(Duration::from_secs(10)).await?;
     /// assert_eq!(node.status().health, Health::Ready);
     /// # Ok(()) }
@@ -48,21 +47,26 @@ impl<S: ?Sized> Node<S> {
         wait_for_replay(&self.shared.backend, &*self.shared.clock, within).await?;
         #[cfg(feature = "quic")]
         self.shared.life.settle(deadline.saturating_sub(self.shared.clock.now())).await;
+        self.upgrade_types_if_alone().await;
         Ok(())
     }
 
     /// Starts serving clients on the address that peers connect to.
     ///
-    /// The node refuses clients before this call, and again once it is closed or dropped.
+    /// The node refuses clients before this call, and again once it is closed or dropped. A node
+    /// without a transport has no such address, and the call does nothing.
     ///
     /// A node with a database or a low-level state machine refuses the requests of keys, locks and
     /// events. The latter has no access rules, so it serves the clients in `cluster.admin`.
     ///
     /// # Errors
     ///
-    /// Fails if the node does not use a network transport.
+    /// Fails if the node has a transport other than `quic` or `tcp`.
     #[cfg(feature = "quic")]
     pub fn serve_clients(&self) -> Result<(), NodeError> {
+        if self.shared.transport.is_none() {
+            return Ok(());
+        }
         let backend = Arc::clone(&self.shared.backend);
         let administrators = &self.shared.problems.administrators;
         let service = match (&self.shared.problems.shards, administrators.rules.clone()) {

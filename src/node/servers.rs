@@ -82,6 +82,25 @@ impl<S: ?Sized> Node<S> {
         self.shared.problems.reports.set_backups(backups);
     }
 
+    /// Records that the program runs the service of `key`: `backup.url`, `etcd.listen` or
+    /// `http.listen`.
+    ///
+    /// Five seconds after opening, a key that is set without its service becomes the problem
+    /// `service_not_running`. The crates of quorate call this. Call it yourself only if your own
+    /// code acts on the key.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), quorate::Error> {
+    /// let mut config = quorate::Config::in_memory();
+    /// config.backup.url = "s3://made-by-our-own-job".into();
+    /// quorate::Node::open(config).await?.report_service("backup.url");
+    /// # Ok(()) }
+    /// ```
+    pub fn report_service(&self, key: &str) {
+        self.shared.problems.unstarted.remove(key);
+    }
+
     /// Records the outcome of a background task: why it failed, or `None` if it succeeded.
     ///
     /// The [status](Self::status) has the failure as a problem until the next report of this kind.

@@ -44,6 +44,7 @@ pub(super) struct Shared {
     pub(super) tasks: Tasks,
     pub(super) operators: Vec<String>,
     pub(super) directory: Directory,
+    pub(super) opened_at: std::time::SystemTime,
     #[cfg(feature = "quic")]
     pub(super) life: Arc<crate::life::Life>,
     /// `None` unless the node has a cluster's secret.

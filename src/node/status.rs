@@ -36,6 +36,7 @@ impl<S: ?Sized> Node<S> {
     pub fn metrics(&self) -> Metrics {
         let mut metrics = self.shared.backend.admin().metrics();
         metrics.backups = self.shared.problems.reports.backups();
+        metrics.opened_at = Some(self.shared.opened_at);
         metrics
     }
 

@@ -5,8 +5,6 @@
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::DescriptorEncoder;
 use quorate::{GroupMetrics, GroupStatus, Health, LogHolder, PeerState, ProblemKind, Role};
 
 use super::writer::{Labels, Writer, if_known, label, single};
@@ -16,12 +14,10 @@ use crate::observation::{Observation, apply_lag};
 #[derive(Debug)]
 pub(super) struct Scrape {
     pub(super) observed: Observation,
-    pub(super) started: SystemTime,
 }
 
-impl Collector for Scrape {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let to = &mut Writer(encoder);
+impl Scrape {
+    pub(super) fn write(&self, to: &mut Writer<'_>) -> fmt::Result {
         self.node(to)?;
         self.groups(to)?;
         self.traffic(to)?;
@@ -31,9 +27,7 @@ impl Collector for Scrape {
         self.backups(to)?;
         self.network(to)
     }
-}
 
-impl Scrape {
     fn node(&self, to: &mut Writer<'_>) -> fmt::Result {
         let Observation { status, metrics, .. } = &self.observed;
         let about = vec![
@@ -60,8 +54,8 @@ impl Scrape {
         )?;
         to.gauges(
             "quorate_start_time_seconds",
-            "When the node began to serve HTTP.",
-            single(unix_seconds(self.started)),
+            "When the node was opened.",
+            metrics.opened_at.into_iter().flat_map(|at| single(unix_seconds(at))),
         )?;
         to.gauges(
             "quorate_recovered_from_crash",

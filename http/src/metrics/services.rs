@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::DescriptorEncoder;
 use quorate::Measurement;
 
 use super::writer::{Writer, label};
@@ -12,9 +10,8 @@ use super::writer::{Writer, label};
 #[derive(Debug)]
 pub(super) struct Services(pub(super) Vec<Measurement>);
 
-impl Collector for Services {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let to = &mut Writer(encoder);
+impl Services {
+    pub(super) fn write(&self, to: &mut Writer<'_>) -> fmt::Result {
         for family in self.0.chunk_by(|a, b| a.name == b.name) {
             let series = family.iter().map(|it| {
                 (it.labels.iter().flat_map(|(name, value)| label(name, value)).collect(), it.value)

@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::DescriptorEncoder;
 use quorate::state::TypeStatus;
 
 use super::writer::{Labels, Writer, label};
@@ -12,9 +10,8 @@ use super::writer::{Labels, Writer, label};
 #[derive(Debug)]
 pub(super) struct Types(pub(super) Vec<TypeStatus>);
 
-impl Collector for Types {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let to = &mut Writer(encoder);
+impl Types {
+    pub(super) fn write(&self, to: &mut Writer<'_>) -> fmt::Result {
         to.gauges(
             "quorate_type_active_version",
             "The version of a type that the group uses; 0 if it accepts no commands yet.",
@@ -41,9 +38,7 @@ impl Collector for Types {
             self.series(|status| status.stored_bytes),
         )
     }
-}
 
-impl Types {
     fn series(&self, value: fn(&TypeStatus) -> u64) -> impl Iterator<Item = (Labels, u64)> {
         let labels = |it: &TypeStatus| [label("group", it.group), label("type", &it.name)].concat();
         self.0.iter().map(move |status| (labels(status), value(status)))

@@ -78,6 +78,10 @@ pub(crate) async fn open(mut config: Config, machine: &Machine) -> Result<Opened
     }
     // Rejoining would add a member that is gone as soon as this command exits.
     config.node.rejoin_if_damaged = false;
+    // These services belong to `quorate serve`.
+    for service in [&mut config.backup.url, &mut config.etcd.listen, &mut config.http.listen] {
+        service.clear();
+    }
     if config.node.open_within.is_zero() {
         // A command has nothing to do before the node serves.
         config.node.open_within = NodeConfig::default().open_within;

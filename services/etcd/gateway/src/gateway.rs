@@ -155,6 +155,7 @@ impl Gateway {
             (Arc::<Stats>::default(), Arc::new(AtomicBool::new(node.is_some())));
         if let Some(node) = &node {
             let stats = Arc::clone(&stats);
+            node.report_service("etcd.listen");
             node.measure("etcd", move || stats.measure());
             tokio::spawn(until_ready(Arc::downgrade(node), Arc::clone(&is_starting)));
         }

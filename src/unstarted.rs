@@ -1,0 +1,69 @@
+//! The services that the configuration asks for, and that the program has not started.
+//!
+//! Other crates run them, so the node can only notice that they are missing.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_replicator::{Clock, Problem};
+
+use crate::Config;
+use crate::ProblemKind::ServiceNotRunning;
+
+/// How long a program has to start its services after the node has opened.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(crate) struct Unstarted {
+    /// The key that turns each service on.
+    keys: Mutex<Vec<&'static str>>,
+    clock: Arc<dyn Clock>,
+    due_at: Duration,
+}
+
+impl Unstarted {
+    /// Starts the grace period, after which a missing service is logged once.
+    pub(crate) fn watch(config: &Config, clock: &Arc<dyn Clock>) -> Arc<Self> {
+        let Config { backup, etcd, http, .. } = config;
+        let all = [
+            ("backup.url", &backup.url),
+            ("etcd.listen", &etcd.listen),
+            ("http.listen", &http.listen),
+        ];
+        let keys = all.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, _)| key);
+        let (keys, due_at) = (Mutex::new(keys.collect()), clock.now().saturating_add(GRACE_PERIOD));
+        let unstarted = Arc::new(Self { keys, clock: Arc::clone(clock), due_at });
+        if !unstarted.keys().is_empty() {
+            let unstarted = Arc::downgrade(&unstarted);
+            // A single node needs no timers in its runtime. Without the thread, the status still
+            // has the problem.
+            let _ = std::thread::Builder::new().name("quorate-config".into()).spawn(move || {
+                std::thread::sleep(GRACE_PERIOD);
+                if let Some(message) = unstarted.upgrade().and_then(|it| it.message()) {
+                    let Problem { message, advice, .. } = ServiceNotRunning.problem(message);
+                    tracing::warn!("{message}. {advice}");
+                }
+            });
+        }
+        unstarted
+    }
+
+    pub(crate) fn remove(&self, key: &str) {
+        self.keys().retain(|known| *known != key);
+    }
+
+    /// Returns the message of the problem `service_not_running`, if the node has it.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.message().filter(|_| self.clock.now() >= self.due_at)
+    }
+
+    fn message(&self) -> Option<String> {
+        let keys = Some(self.keys().join(" and ")).filter(|keys| !keys.is_empty())?;
+        Some(format!("the program ignores the setting of {keys}"))
+    }
+
+    fn keys(&self) -> MutexGuard<'_, Vec<&'static str>> {
+        // Every update is a single step, so poisoning is harmless.
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
