@@ -1,0 +1,153 @@
+//! A whole service: tasks of many tenants, with one scheduler, metrics and a graceful shutdown.
+//!
+//! ```sh
+//! cargo run --example task_service 127.0.0.1:8080
+//! curl -d 'ship it' localhost:8080/tenants/acme/tasks     # prints the number of the task
+//! curl localhost:8080/tenants/acme/tasks                  # a moment later, the task is done
+//! ```
+//!
+//! That is one durable node. For a cluster, start each process with `QUORATE_CONFIG` set to the
+//! `node.toml` of its node. The code is the same for every driver.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::state::{Context, Map, Replicated};
+use quorate::{Config, Error, ErrorKind, Node, NodeBuilder, ShardKey};
+use quorate_http::axum::extract::{Path, State};
+use quorate_http::axum::http::StatusCode;
+use quorate_http::axum::routing::get;
+use quorate_http::axum::{self, Json, Router};
+use serde::{Deserialize, Serialize};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The state of one tenant.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Tasks {
+    last: u64,
+    open: Map<u64, String>,
+    done: Map<u64, String>,
+    /// The highest token of a scheduler so far.
+    fence: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Add { title: String },
+    Finish { task: u64, token: u64 },
+}
+
+impl Replicated for Tasks {
+    const NAME: &str = "tasks";
+    type Command = Command;
+    /// The number of the task, or `None` if nothing has changed.
+    type Reply = Option<u64>;
+
+    fn apply(&mut self, command: Command, _: &Context) -> Option<u64> {
+        match command {
+            Command::Add { title } => {
+                self.last += 1;
+                self.open.insert(self.last, title);
+                Some(self.last)
+            }
+            // This scheduler has stalled, and a successor has taken over.
+            Command::Finish { token, .. } if token < self.fence => None,
+            Command::Finish { task, token } => {
+                self.fence = token;
+                self.done.insert(task, self.open.remove(&task)?);
+                Some(task)
+            }
+        }
+    }
+}
+
+type Answer<T> = Result<Json<T>, (StatusCode, String)>;
+
+async fn add(
+    State(node): State<Arc<Node>>,
+    Path(tenant): Path<String>,
+    title: String,
+) -> Answer<Option<u64>> {
+    answer(async { tasks_of(&node, &tenant)?.propose(Command::Add { title }).await }.await)
+}
+
+async fn list(State(node): State<Arc<Node>>, Path(tenant): Path<String>) -> Answer<Tasks> {
+    answer(async { tasks_of(&node, &tenant)?.read(Tasks::clone).await }.await)
+}
+
+fn tasks_of(node: &Node, tenant: &str) -> Result<quorate::state::State<Tasks>, Error> {
+    Ok(node.state(&ShardKey::new("tenants", tenant)?))
+}
+
+fn answer<T>(result: Result<T, Error>) -> Answer<T> {
+    result.map(Json).map_err(|error| {
+        let status = match error.kind() {
+            ErrorKind::Invalid => StatusCode::BAD_REQUEST,
+            ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            // The task may exist. With `State::with_key`, a caller could repeat its request.
+            ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        (status, format!("{error}\n"))
+    })
+}
+
+/// Runs on one node at a time. It is dropped when that node loses the election.
+async fn schedule(node: &Node, token: u64) {
+    eprintln!("schedules with token {token}");
+    loop {
+        if let Err(error) = finish_open_tasks(node, token).await {
+            eprintln!("the scheduler tries again: {error}");
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+async fn finish_open_tasks(node: &Node, token: u64) -> Result<(), Error> {
+    let mut tenants = node.states::<Tasks>();
+    while let Some(tenant) = tenants.next().await? {
+        // A limit for each turn keeps one tenant from delaying all others.
+        let oldest = |tasks: &Tasks| Vec::from_iter(tasks.open.keys().copied().take(100));
+        for task in tenant.read(oldest).await? {
+            eprintln!("runs task {task} of {}", tenant.namespace());
+            tenant.propose(Command::Finish { task, token }).await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let address = std::env::args().nth(1).ok_or("usage: task_service ADDRESS:PORT")?;
+    let listener = tokio::net::TcpListener::bind(address).await?;
+
+    // Without waiting for a quorum, so that /health can say what is missing.
+    let node = NodeBuilder::new(Config::from_env()?).register::<Tasks>().no_wait().open().await?;
+    let node = Arc::new(node);
+    node.serve_clients()?;
+    let health = async |State(node): State<Arc<Node>>| format!("{}\n", node.status().health);
+    let app = Router::new()
+        .route("/tenants/{tenant}/tasks", get(list).post(add))
+        .route("/health", get(health))
+        .route("/metrics", get(async |State(node)| quorate_http::metrics_text(&node)))
+        .with_state(Arc::clone(&node));
+
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let shutdown = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    eprintln!("serves http://{}", listener.local_addr()?);
+    let election = node.locks().election(&ShardKey::new("service", "elections")?, "scheduler");
+    let ended = tokio::select! {
+        served = axum::serve(listener, app).with_graceful_shutdown(shutdown) => Ok(served?),
+        ran = election.run(async |token| schedule(&node, token).await) => ran,
+    };
+    // The scheduler is dropped by now, so this lets another node take over at once.
+    node.close().await?;
+    Ok(ended?)
+}
