@@ -16,10 +16,14 @@ mod idempotency;
 mod joining;
 mod large_state;
 mod leadership;
+#[cfg(feature = "local")]
+mod machines;
 mod misdelivery;
 mod mistakes;
 #[cfg(feature = "watch")]
 mod moves;
+#[cfg(feature = "local")]
+mod one_leader;
 #[cfg(feature = "local")]
 mod outcomes;
 mod paused_time;
@@ -33,6 +37,8 @@ mod scripted;
 mod slow_readers;
 mod stopped;
 mod subscribers;
+#[cfg(all(feature = "local", feature = "quic"))]
+mod tenants;
 mod time;
 mod types;
 #[cfg(feature = "watch")]

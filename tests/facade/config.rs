@@ -172,6 +172,41 @@ fn variables_that_only_resemble_a_key_of_http_are_ignored() {
 }
 
 #[test]
+fn hint_names_the_misspelt_variable_and_never_an_unrelated_one() {
+    let hint = |name: &str| environment(&[(name, "1")]).unwrap_err().to_string();
+    for line in Config::default().explain() {
+        let variable = format!("QUORATE_{}", line.key.replace('.', "_").to_uppercase());
+        let hint = hint(&format!("{variable}Q"));
+        assert!(hint.ends_with(&format!("did you mean {variable}?")), "{hint}");
+    }
+    for (variable, table) in [
+        ("QUORATE_DRIVER_RAFT_ELECTION_TIMEOUT", "[driver.NAME]"),
+        ("QUORATE_DRIVER", "QUORATE_DRIVER_KIND"),
+        ("QUORATE_TRANSPORT_QUIC_LISTEN", "[transport.NAME]"),
+    ] {
+        let hint = hint(variable);
+        assert!(hint.contains(table) && !hint.contains("did you mean"), "{hint}");
+    }
+}
+
+#[test]
+fn variable_names_the_file_unless_the_program_names_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("node.toml");
+    let builder = |file: &std::path::Path| {
+        let variables =
+            [("QUORATE_LOG_SPARES".into(), "1".into()), ("QUORATE_CONFIG".into(), file.into())];
+        Config::builder().environment(variables).unwrap()
+    };
+    assert!(matches!(builder(&file).build(), Err(ConfigError::File { .. })));
+    assert_eq!(builder(&file).text("q.toml", "node.id = 7").build().unwrap().node.id, 7);
+    assert_eq!(builder("".as_ref()).build().unwrap().node.id, 1);
+    std::fs::write(&file, "node.id = 3\nlog.spares = 4").unwrap();
+    let config = builder(&file).build().unwrap();
+    assert_eq!((config.node.id, config.log.spares), (3, 1));
+}
+
+#[test]
 fn a_missing_file_is_named() {
     let error = Config::builder().file("no/such/file.toml").unwrap_err().to_string();
     assert!(error.starts_with("cannot read configuration file no/such/file.toml: "), "{error}");

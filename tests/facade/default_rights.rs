@@ -24,7 +24,7 @@ fn found(directory: &Path, driver: &str, size: usize, admin: Option<&str>) -> Fo
     cluster
 }
 
-async fn connect(directory: &Path, config: &ClientConfig, name: &str) -> Client {
+pub(crate) async fn connect(directory: &Path, config: &ClientConfig, name: &str) -> Client {
     let [certificate, key] = ["authority.pem", "authority.key"].map(|it| directory.join(it));
     let own = quorate::tls::CertificateInfo::read(&config.certificate_file).unwrap().remove(0);
     let subject = Subject::client(own.subject.unwrap().cluster(), name).unwrap();

@@ -31,6 +31,8 @@ mod frames;
 #[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
 mod kept_frames;
 mod moves;
+#[cfg(all(feature = "quic", feature = "quorum", feature = "raft"))]
+mod nested_config;
 mod open;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod past_scans;

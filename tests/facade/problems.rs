@@ -24,6 +24,26 @@ async fn backup_is_overdue_after_two_intervals() {
     }
 }
 
+#[cfg(feature = "testing")]
+#[tokio::test(start_paused = true)]
+async fn configured_service_is_a_problem_until_the_program_starts_it() {
+    let mut config = Config::in_memory();
+    (config.backup.url, config.http.listen) = ("copies".into(), "127.0.0.1:7480".into());
+    let clock = std::sync::Arc::new(quorate::testing::TokioClock::new());
+    let node = quorate::NodeBuilder::new(config).clock(clock).open().await.unwrap();
+    let messages = || {
+        let own = node.status().problems.into_iter().filter(|it| it.kind == "service_not_running");
+        Vec::from_iter(own.map(|problem| problem.message))
+    };
+    assert_eq!(messages(), [""; 0]);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!(messages(), ["the program ignores the setting of backup.url and http.listen"]);
+    node.report_service("http.listen");
+    assert_eq!(messages(), ["the program ignores the setting of backup.url"]);
+    node.report_service("backup.url");
+    assert_eq!(messages(), [""; 0]);
+}
+
 #[tokio::test]
 async fn cold_store_is_a_problem_until_its_file_can_be_written() {
     let directory = tempfile::tempdir().unwrap();

@@ -51,6 +51,8 @@ mod single_validator;
 mod startup;
 mod stateless;
 mod status;
+#[cfg(feature = "http")]
+mod task_service;
 #[cfg(target_os = "linux")]
 mod terminal;
 #[cfg(feature = "http")]
@@ -59,6 +61,8 @@ mod tutorial;
 mod txn;
 #[cfg(feature = "http")]
 mod typed_config;
+#[cfg(feature = "etcd")]
+mod unstarted;
 mod validators;
 mod watch;
 mod within;

@@ -99,6 +99,15 @@ fn problem(node: &Node) -> Option<String> {
     problems.into_iter().find(|it| it.kind == "type_not_active").map(|it| it.message)
 }
 
+#[cfg(feature = "local")]
+#[tokio::test]
+async fn single_node_that_did_not_wait_uses_its_types_once_it_is_ready() {
+    let builder = quorate::NodeBuilder::new(Config::in_memory()).register::<Counter<2>>();
+    let node = builder.no_wait().open().await.unwrap();
+    node.ready(MINUTE).await.unwrap();
+    assert_eq!(node.shards().types()[0].active_version, Some(2));
+}
+
 #[tokio::test(start_paused = true)]
 async fn every_node_proposes_reads_and_waits_for_changes() {
     let cluster = raft("shard.groups = 2").await;
