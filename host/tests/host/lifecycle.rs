@@ -41,13 +41,13 @@ fn in_flight(node: &dyn Backend) -> u64 {
 }
 
 /// Polls a call once, then drops it.
-async fn abandon<F: Future>(call: F) {
+async fn poll_once<F: Future>(call: F) -> Poll<F::Output> {
     let mut call = Box::pin(call);
-    poll_fn(|context| {
-        assert!(call.as_mut().poll(context).is_pending(), "nothing is answered yet");
-        Poll::Ready(())
-    })
-    .await;
+    poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await
+}
+
+async fn abandon<F: Future>(call: F) {
+    assert!(poll_once(call).await.is_pending(), "nothing is answered yet");
 }
 
 #[tokio::test]
@@ -77,7 +77,9 @@ async fn abandoned_proposals_expire_when_nothing_is_decided() {
     driver.0.store(true, Ordering::SeqCst);
     let before = node.status().groups[0].timeouts;
     for serial in 1..=100 {
-        abandon(node.propose(frame(SESSION, serial, 0, vec![1]), SHORT / 2)).await;
+        // On a busy machine, the call can time out during its first poll.
+        let polled = poll_once(node.propose(frame(SESSION, serial, 0, vec![1]), SHORT / 2)).await;
+        assert!(matches!(polled, Poll::Pending | Poll::Ready(Ok(Decision::Timeout))), "{polled:?}");
     }
     let timeout = node.propose(frame(SESSION, 101, 0, vec![1]), SHORT).await;
     assert_eq!(timeout, Ok(Decision::Timeout));
