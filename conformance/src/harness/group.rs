@@ -214,7 +214,8 @@ impl<D: EngineDriver, O: Observer> Group<D, O> {
 
     /// Makes the current proposer, as seen by node 1, propose only `batch` until it is delivered.
     pub fn forge(&mut self, batch: Bytes) {
-        self.forged = Some((self.status(1).proposer.expect("there is a proposer").number(), batch));
+        let proposer = self.engine(1).proposer().expect("there is a proposer");
+        self.forged = Some((proposer.number(), batch));
     }
 
     /// Returns the number of nodes that delivered `batch`.

@@ -22,9 +22,9 @@ fn turn_of_first(harness: &mut Harness) -> u64 {
     loop {
         // `offer` would report waiting frames at each height, which looks like censorship.
         harness.offered.push(batch(harness.offered.len().to_string()));
-        harness.connect(harness.status(2).proposer.unwrap().number());
+        harness.connect(harness.engine(2).proposer().unwrap().number());
         harness.settle(&[2, 3]);
-        match harness.status(2).proposer.unwrap().number() {
+        match harness.engine(2).proposer().unwrap().number() {
             1 => heights += 1,
             _ if heights > 0 => return heights,
             _ => {}
