@@ -12,6 +12,7 @@ mod cluster;
 mod cold;
 mod error;
 mod etcd;
+mod hint;
 mod http;
 mod located;
 mod nesting;
@@ -40,12 +41,13 @@ pub use http::{HttpConfig, HttpTls};
 use located::{ErrorLocation, Located};
 use origin::format_value;
 pub use origin::{Explained, Origin};
+use sections::PLUGGED;
 pub use sections::{
     CheckpointConfig, DriverConfig, LimitsConfig, LogConfig, NodeConfig, RetainConfig, ShardConfig,
     SnapshotConfig, TransportConfig,
 };
 pub use settings::{DriverSettings, TransportSettings};
-use source::{PLUGGED, Source};
+use source::Source;
 
 /// The type-erased table `[section.NAME]` of a driver or transport.
 pub(crate) type Table<'de> = Option<Box<dyn erased_serde::Deserializer<'de> + Send + 'de>>;

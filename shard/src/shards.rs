@@ -121,7 +121,11 @@ impl Shards {
             return Ok(self.answer_of_group(shard, |world| {
                 let (name, after): (_, Option<ShardKey>) = envelope::decode_body(body)?;
                 let name = self.registry().get(name).map_err(Refusal::malformed)?.name;
-                Ok(envelope::encode_answer(&world.types().namespaces(name, after.as_ref())))
+                Ok(envelope::encode_answer(&world.types().namespaces(
+                    name,
+                    after.as_ref(),
+                    wire::PAGE_MAX,
+                )))
             }));
         }
         if query.starts_with(&envelope::header(wire::TYPES)) {

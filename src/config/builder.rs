@@ -9,7 +9,8 @@ use toml::Value;
 use toml::de::{DeTable, DeValue};
 
 use super::cluster::SecretText;
-use super::source::{PLUGGED, Source};
+use super::sections::PLUGGED;
+use super::source::Source;
 use super::{Config, ConfigError, Origin, Sections, leaves, table, text, variables};
 
 /// Maximum size of a configuration file, to avoid reading a large data file passed by mistake.

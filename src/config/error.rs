@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use super::hint::hint;
 use super::origin::Origin;
-use super::variables::hint;
 
 /// An error from loading or validating a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,7 +6,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use toml::{Table, Value};
 
 use super::builder::{self, BASE_DIR};
-use super::source::{PLUGGED, Source};
+use super::sections::PLUGGED;
+use super::source::Source;
 use super::{Config, ConfigError, Origin, leaves, table, text};
 
 /// Why a configuration cannot be serialised.

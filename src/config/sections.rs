@@ -7,6 +7,9 @@ use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::{ClusterId, Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
+/// Sections that have one table per implementation, such as `[driver.local]`.
+pub(super) const PLUGGED: [&str; 2] = ["driver", "transport"];
+
 /// `[node]`: the node's identity and data directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

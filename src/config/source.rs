@@ -11,9 +11,6 @@ use toml::de::{DeTable, DeValue};
 use super::error::ConfigError;
 use super::origin::{Explained, Origin};
 
-/// Sections that have one table per implementation, such as `[driver.local]`.
-pub(super) const PLUGGED: [&str; 2] = ["driver", "transport"];
-
 /// A configuration text, and its name for error messages.
 #[derive(Clone, Debug)]
 pub(super) struct Source {

@@ -1,10 +1,7 @@
 //! Maps the names of environment variables to configuration keys.
 
 use super::error::ConfigError;
-use super::source::PLUGGED;
-
-/// The prefix of environment variables that override settings.
-const VARIABLE_PREFIX: &str = "QUORATE_";
+use super::hint::{VARIABLE_PREFIX, hint, variable_of};
 
 /// The variable with the text of the cluster's secret. It is no setting, so nothing prints it.
 pub(super) const SECRET_VARIABLE: &str = "QUORATE_SECRET";
@@ -40,60 +37,18 @@ pub(super) fn key_of<'a>(
     }
     let known = Vec::from_iter(keys.iter().map(|key| variable_of(key)));
     if hint(variable, &known).is_none() {
-        tracing::warn!("ignoring environment variable {variable}: it is not a setting");
+        // Scripts may have such a variable of their own, so this is no error.
+        let hint = match variable {
+            _ if variable.contains("CONF") => "; QUORATE_CONFIG names the file",
+            _ if variable.contains("SECRET") => {
+                "; use QUORATE_SECRET or QUORATE_CLUSTER_SECRET_FILE"
+            }
+            _ => "",
+        };
+        tracing::warn!("ignoring environment variable {variable}: it is not a setting{hint}");
         return Ok(None);
     }
     Err(ConfigError::UnknownVariable { variable: variable.into(), known })
-}
-
-/// Returns the name of the environment variable that sets `key`.
-fn variable_of(key: &str) -> String {
-    format!("{VARIABLE_PREFIX}{}", key.replace('.', "_").to_uppercase())
-}
-
-/// Returns what to write instead of an unknown variable, if it was probably meant as a setting.
-pub(super) fn hint(variable: &str, known: &[String]) -> Option<String> {
-    let name = |variable: &str| variable.trim_start_matches(VARIABLE_PREFIX).to_lowercase();
-    let own = name(variable);
-    let near = known.iter().filter_map(|known| Some((typos(&own, &name(known))?, known)));
-    if let Some((_, nearest)) = near.min() {
-        return Some(format!("did you mean {nearest}?"));
-    }
-    let section = own.split('_').next().filter(|section| PLUGGED.contains(section))?;
-    Some(format!(
-        "{} selects the {section}, and its settings have no variables; write them into the table \
-         [{section}.NAME] of the file that {FILE_VARIABLE} names",
-        variable_of(&format!("{section}.kind"))
-    ))
-}
-
-/// Returns the number of wrong characters, if `name` is a misspelling of `known`.
-fn typos(name: &str, known: &str) -> Option<usize> {
-    /// A misspelt name has at most one wrong character in this many.
-    const CHARACTERS_PER_TYPO: usize = 5;
-
-    let (section, field) = known.split_once('_')?;
-    // Scripts may have their own variables with names as common as `QUORATE_LISTEN`.
-    let may_omit_section = !["backup", "cluster", "cold", "etcd", "http"].contains(&section);
-    let typos = |known: &str| {
-        Some(edit_distance(name, known)).filter(|it| *it <= known.len() / CHARACTERS_PER_TYPO)
-    };
-    typos(known).or_else(|| typos(field).filter(|_| may_omit_section))
-}
-
-/// Returns the Levenshtein distance of two names, in bytes.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for old in from.bytes() {
-        let mut diagonal = row[0];
-        row[0] += 1;
-        for (at, new) in to.bytes().enumerate() {
-            let replaced = diagonal + usize::from(old != new);
-            diagonal = row[at + 1];
-            row[at + 1] = replaced.min(diagonal + 1).min(row[at] + 1);
-        }
-    }
-    row[to.len()]
 }
 
 /// Whether this looks like a variable that Kubernetes injects for a service named `quorate`.

@@ -180,7 +180,8 @@ fn keys_of(table: &str) -> Vec<String> {
 #[test]
 fn config_page_lists_the_keys_of_the_code() {
     let config = Config::default();
-    let mut tables: Names = json!(config).as_object().unwrap().keys().cloned().collect();
+    let sections = config.explain().into_iter().map(|it| it.key.split('.').next().unwrap().into());
+    let mut tables: Names = sections.collect();
     tables
         .extend(builtin::drivers().registry(&config).names().map(|name| format!("driver.{name}")));
     tables.extend(["transport.quic", "transport.quic.limits", "client"].map(String::from));
@@ -203,7 +204,8 @@ fn denotes(text: &str, value: &Value) -> bool {
 
 #[test]
 fn config_page_has_the_defaults_of_node_transport_and_client() {
-    let mut defaults = json!(Config::default());
+    let lines = Config::default().explain().into_iter().map(|it| it.key + " = " + &it.value + "\n");
+    let mut defaults = json!(lines.collect::<String>().parse::<toml::Table>().unwrap());
     defaults["transport"]["quic"] = json!(NetworkConfig::default());
     defaults["client"] = json!(ClientConfig::default());
     for (key, text) in documented_settings() {

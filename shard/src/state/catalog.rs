@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::encoding::unstable::Unstable;
 use super::schema::Schema;
 use super::variants;
-use super::wire::PAGE_MAX;
 use crate::envelope;
 use crate::group::world::World;
 
@@ -232,11 +231,16 @@ impl GroupTypes {
         usage.values().any(|it| !it.namespaces.is_empty())
     }
 
-    /// Returns a page of the namespaces that have a value of the type `name`.
-    pub(crate) fn namespaces(&self, name: &'static str, after: Option<&ShardKey>) -> Vec<ShardKey> {
+    /// Returns up to `max` namespaces that have a value of the type `name`.
+    pub(crate) fn namespaces(
+        &self,
+        name: &'static str,
+        after: Option<&ShardKey>,
+        max: usize,
+    ) -> Vec<ShardKey> {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         self.with_usage(name, |usage| {
-            usage.namespaces.range::<ShardKey, _>(range).take(PAGE_MAX).cloned().collect()
+            usage.namespaces.range::<ShardKey, _>(range).take(max).cloned().collect()
         })
     }
 

@@ -1,0 +1,56 @@
+//! Finds the variable that an unknown one was meant to be.
+
+use super::sections::PLUGGED;
+
+/// The prefix of environment variables that override settings.
+pub(super) const VARIABLE_PREFIX: &str = "QUORATE_";
+
+/// Returns the name of the environment variable that sets `key`.
+pub(super) fn variable_of(key: &str) -> String {
+    format!("{VARIABLE_PREFIX}{}", key.replace('.', "_").to_uppercase())
+}
+
+/// Returns what to write instead of an unknown variable, if it was probably meant as a setting.
+pub(super) fn hint(variable: &str, known: &[String]) -> Option<String> {
+    let name = |variable: &str| variable.trim_start_matches(VARIABLE_PREFIX).to_lowercase();
+    let own = name(variable);
+    let near = known.iter().filter_map(|known| Some((typos(&own, &name(known))?, known)));
+    if let Some((_, nearest)) = near.min() {
+        return Some(format!("did you mean {nearest}?"));
+    }
+    let section = own.split('_').next().filter(|section| PLUGGED.contains(section))?;
+    Some(format!(
+        "{} selects the {section}, and its settings have no variables; write them into the table \
+         [{section}.NAME] of the file that QUORATE_CONFIG names",
+        variable_of(&format!("{section}.kind"))
+    ))
+}
+
+/// Returns the number of wrong characters, if `name` is a misspelling of `known`.
+fn typos(name: &str, known: &str) -> Option<usize> {
+    /// A misspelt name has at most one wrong character in this many.
+    const CHARACTERS_PER_TYPO: usize = 5;
+
+    let (section, field) = known.split_once('_')?;
+    // Scripts may have their own variables with names as common as `QUORATE_LISTEN`.
+    let may_omit_section = !["backup", "cluster", "cold", "etcd", "http"].contains(&section);
+    let typos = |known: &str| {
+        Some(edit_distance(name, known)).filter(|it| *it <= known.len() / CHARACTERS_PER_TYPO)
+    };
+    typos(known).or_else(|| typos(field).filter(|_| may_omit_section))
+}
+
+/// Returns the Levenshtein distance of two names, in bytes.
+fn edit_distance(from: &str, to: &str) -> usize {
+    let mut row: Vec<usize> = (0..=to.len()).collect();
+    for old in from.bytes() {
+        let mut diagonal = row[0];
+        row[0] += 1;
+        for (at, new) in to.bytes().enumerate() {
+            let replaced = diagonal + usize::from(old != new);
+            diagonal = row[at + 1];
+            row[at + 1] = replaced.min(diagonal + 1).min(row[at] + 1);
+        }
+    }
+    row[to.len()]
+}
