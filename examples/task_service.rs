@@ -9,6 +9,8 @@
 //! That is one durable node. For a cluster, start each process with `QUORATE_CONFIG` set to the
 //! `node.toml` of its node. The code is the same for every driver.
 
+use std::convert::Infallible;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +22,8 @@ use quorate_http::axum::routing::get;
 use quorate_http::axum::{self, Json, Router};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
+
+const OPEN_METRICS: (&str, &str) = ("content-type", "application/openmetrics-text; version=1.0.0");
 
 /// The state of one tenant.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -93,7 +97,7 @@ fn answer<T>(result: Result<T, Error>) -> Answer<T> {
 }
 
 /// Runs on one node at a time. It is dropped when that node loses the election.
-async fn schedule(node: &Node, token: u64) {
+async fn schedule(node: &Node, token: u64) -> Infallible {
     eprintln!("schedules with token {token}");
     loop {
         if let Err(error) = finish_open_tasks(node, token).await {
@@ -116,38 +120,49 @@ async fn finish_open_tasks(node: &Node, token: u64) -> Result<(), Error> {
     Ok(())
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+async fn serve() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).ok_or("usage: task_service ADDRESS:PORT")?;
     let listener = tokio::net::TcpListener::bind(address).await?;
-
     // Without waiting for a quorum, so that /health can say what is missing.
     let node = NodeBuilder::new(Config::from_env()?).register::<Tasks>().no_wait().open().await?;
     let node = Arc::new(node);
     node.serve_clients()?;
+    let mut terminate = signal(SignalKind::terminate())?;
+
     let health = async |State(node): State<Arc<Node>>| format!("{}\n", node.status().health);
+    let metrics = async |State(node)| ([OPEN_METRICS], quorate_http::metrics_text(&node));
     let app = Router::new()
         .route("/tenants/{tenant}/tasks", get(list).post(add))
         .route("/health", get(health))
-        .route("/metrics", get(async |State(node)| quorate_http::metrics_text(&node)))
+        .route("/metrics", get(metrics))
         .with_state(Arc::clone(&node));
-
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let shutdown = async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
     eprintln!("serves http://{}", listener.local_addr()?);
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let server = axum::serve(listener, app).with_graceful_shutdown(async { _ = stopped.await });
+    let server = tokio::spawn(server.into_future());
+
     let election = node.locks().election(&ShardKey::new("service", "elections")?, "scheduler");
-    let ended = tokio::select! {
-        served = axum::serve(listener, app).with_graceful_shutdown(shutdown) => Ok(served?),
-        ran = election.run(async |token| schedule(&node, token).await) => ran,
-    };
-    // The scheduler is dropped by now, so this lets another node take over at once.
-    node.close().await?;
-    Ok(ended?)
+    let own = Arc::clone(&node);
+    let scheduler = tokio::spawn(async move {
+        // The node must go on without its scheduler, because the others need its vote.
+        let Err(error) = election.run(async move |token| schedule(&own, token).await).await;
+        eprintln!("no longer schedules: {error}");
+    });
+
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+    // Another process takes over, while this one gives its requests ten seconds to finish.
+    scheduler.abort();
+    drop(stop);
+    _ = tokio::time::timeout(Duration::from_secs(10), server).await;
+    Ok(node.close().await?)
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let served = serve().await.inspect_err(|error| eprintln!("{error}"));
+    served.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

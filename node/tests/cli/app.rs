@@ -96,7 +96,7 @@ fn job_of_a_failed_worker_returns_at_its_deadline() {
 
 #[test]
 fn examples_keep_their_size() {
-    for (name, lines_max) in [("bank", 45), ("job_queue", 100), ("task_service", 150)] {
+    for (name, lines_max) in [("bank", 45), ("job_queue", 100), ("task_service", 160)] {
         let file = format!("{}/../examples/{name}.rs", env!("CARGO_MANIFEST_DIR"));
         let text = fs::read_to_string(file).unwrap();
         let is_head =

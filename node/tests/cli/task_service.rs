@@ -6,7 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::common::process::Process;
+use crate::common::process::{Cluster, Process};
 use crate::common::wait::poll;
 use crate::common::{Ended, TestDir, example};
 
@@ -72,6 +72,24 @@ fn outlasts_a_kill_of_each_process(driver: &str, size: usize) {
     let mut tokens = Vec::from_iter(logs.lines().filter(|it| it.starts_with("schedules with")));
     tokens.sort_unstable();
     assert!(!tokens.is_empty() && tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
+
+#[test]
+fn validator_serves_on_when_access_rules_refuse_its_scheduler() {
+    let cluster = Cluster::new(1, "quorum").with_patient_client();
+    let mut instance = Instance::start(&cluster.place, Some("cluster/n1/node.toml".into()));
+    instance.process.wait_for("schedules with");
+    let config = std::fs::read_to_string(cluster.client_toml()).unwrap();
+    let signing = config.replacen("[client]\n", "[client]\nsigning_key_file = 'signing.key'\n", 1);
+    let keys = [("quorate-root", "root.key"), ("client", "cluster/client/signing.key")]
+        .map(|(name, file)| (name, cluster.place.run_bare(&["access", "keygen", file]).out));
+    std::fs::write(cluster.client_toml(), signing).unwrap();
+    for (name, key) in keys {
+        cluster.ok(&["access", "key", name, key.trim()]);
+    }
+    cluster.ok(&["access", "grant", "client", "*", "admin"]);
+    instance.process.wait_for("no longer schedules");
+    instance.call("/health", &[], |health| health == "ready\n");
 }
 
 #[test]

@@ -46,7 +46,10 @@ impl Election {
     /// The task gets the [fencing token](Guard::token), which is larger in each run, on whichever
     /// candidate. When the leadership is [lost](Guard::lost), the task is dropped, and the
     /// candidate campaigns again, also through outages. When the task returns, the candidate
-    /// resigns, and the next one starts its task. After a crash, that takes up to ten seconds.
+    /// resigns, and the next one starts its task. After a crash, that takes the TTL of ten seconds.
+    ///
+    /// Inside `tokio::spawn`, write the task as `async move |token| ..`. The compiler cannot prove
+    /// that a closure which borrows is `Send`.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
