@@ -260,8 +260,8 @@ impl Engine for QuorumEngine {
             member_changes: &self.member_changes,
             consensus: &self.consensus,
             fault: self.fault.as_deref(),
-            leader: Some(self.current_proposer())
-                .filter(|_| self.is_proposer_up() && self.reaches_quorum()),
+            leader: (self.is_proposer_up() && self.reaches_quorum())
+                .then(|| self.current_proposer()),
         };
         report.build()
     }

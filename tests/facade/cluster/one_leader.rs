@@ -31,7 +31,7 @@ async fn next_fault(cluster: &mut Cluster, random: &mut fastrand::Rng) -> Vec<No
     }
     // A node that has never run, or only briefly, has not seen every peer.
     sleep(Duration::from_millis(random.u64(..3000))).await;
-    let victim = leader.filter(|_| random.bool()).unwrap_or(all[random.usize(..all.len())]);
+    let victim = leader.filter(|_| random.bool()).unwrap_or_else(|| all[random.usize(..all.len())]);
     match random.u8(..5) {
         _ if all.len() == 1 => cluster.restart(victim).await.unwrap(),
         0 => cluster.crash(victim).await,
@@ -76,7 +76,7 @@ async fn exactly_one_connected_node_leads_soon_after_a_fault() {
                 let leaders = leaders(&cluster, group);
                 assert_eq!(leaders.len(), 1, "step {step}, {group}: {leaders:?}");
                 for node in cluster.nodes() {
-                    let expected = Some(leaders[0]).filter(|_| !cut_off.contains(&id(node)));
+                    let expected = (!cut_off.contains(&id(node))).then_some(leaders[0]);
                     let named = node.watch_leadership(group).unwrap().current().leader;
                     assert_eq!(named, expected, "step {step}, {group} at {}", id(node));
                 }
