@@ -257,6 +257,8 @@ pub use quorate_replicator::*;
 pub use quorate_shard::{self as shard, Kv, Shards, access, kv, moves};
 #[doc(inline)]
 pub use quorate_state::database;
+#[doc(hidden)]
+pub use quorate_storage::directory;
 #[cfg(feature = "quic")]
 pub use quorate_transport_network::{NetworkConfig, NetworkStatus};
 #[cfg(feature = "watch")]

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_storage::directory::flush_if_supported;
 
 use crate::error::Failure;
 use crate::object::Object;
@@ -30,7 +31,7 @@ pub(crate) fn put(root: &Path, name: &str, bytes: &[u8]) -> Result<(), Failure> 
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
     file.persist(&path).map_err(|error| error.error)?;
-    Ok(sync(folder)?)
+    Ok(flush_if_supported(folder)?)
 }
 
 pub(crate) fn get(root: &Path, name: &str, bytes_max: u64) -> Result<Option<Bytes>, Failure> {
@@ -62,7 +63,7 @@ pub(crate) fn list(root: &Path, folder: &str) -> Result<Vec<Object>, Failure> {
 pub(crate) fn delete(root: &Path, name: &str) -> Result<(), Failure> {
     let path = root.join(name);
     if if_exists(fs::remove_file(&path))?.is_some() {
-        sync(path.parent().expect("a name has a segment"))?;
+        flush_if_supported(path.parent().expect("a name has a segment"))?;
     }
     Ok(())
 }
@@ -85,7 +86,7 @@ fn create_durably(root: &Path, directory: &Path) -> io::Result<()> {
         }
         inherit_owner(&created, parent)?;
     }
-    sync(parent)
+    flush_if_supported(parent)
 }
 
 /// Gives a new file of root to the owner of its folder. A service that shares the store with a
@@ -109,10 +110,6 @@ fn remove_abandoned(unfinished: &Path) {
             let _ = fs::remove_file(entry.path());
         }
     }
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
 }
 
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -15,6 +15,8 @@
 #[macro_use]
 mod planted;
 
+pub mod directory;
+
 mod checkpoint;
 mod data_dir;
 mod disk;

@@ -21,7 +21,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
     match name {
         "quorate-replicator" | "quorate-storage" | "quorate-certificate" | "quorate-planted" => {}
         "quorate-structure" => {}
-        "quorate-objects" => allowed.push("quorate-replicator"),
+        "quorate-objects" => allowed.extend(LEAVES),
         "quorate-driver-api" => allowed.extend(LEAVES),
         "quorate-engine" => {
             allowed.extend(LEAVES);
@@ -54,8 +54,12 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
             allowed.extend(NETWORK);
         }
         "quorate-setup" => {
-            allowed.extend(["quorate-certificate", "quorate-driver-api", "quorate-replicator"]);
-            allowed.push("quorate-transport-network");
+            allowed.extend(LEAVES);
+            allowed.extend([
+                "quorate-certificate",
+                "quorate-driver-api",
+                "quorate-transport-network",
+            ]);
         }
         "quorate-transport-quic" | "quorate-transport-tcp" => {
             allowed.extend(["quorate-replicator", "quorate-transport-network"]);

@@ -80,6 +80,6 @@ fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), SetupError> {
 
 /// Makes the names in a directory durable.
 pub(crate) fn sync_directory(directory: &Path) -> Result<(), SetupError> {
-    let synced = File::open(directory).and_then(|it| it.sync_all());
+    let synced = File::open(directory).and_then(|it| quorate_storage::directory::flush(&it));
     synced.map_err(|error| SetupError::file(directory, error))
 }

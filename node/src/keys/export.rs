@@ -54,7 +54,8 @@ async fn to_file(
     };
     let exported = signals.interrupt(to(kv, arguments, options, &mut output.file())).await;
     let exit = exported.map_err(Stop::Signalled)??;
-    output.commit().map_err(named)?;
+    // The file may have changed by now.
+    output.commit().map_err(|error| Failure { exit: Exit::Service, ..named(error) })?;
     Ok(exit)
 }
 

@@ -179,7 +179,7 @@ pub(crate) fn back_up(path: &Path, to: &Path, access: Access) -> io::Result<()> 
 
 /// Makes the creation or removal of `path` durable.
 pub(crate) fn sync_directory_of(path: &Path) -> io::Result<()> {
-    File::open(directory_of(path))?.sync_all()
+    quorate::directory::flush_if_supported(directory_of(path))
 }
 
 fn directory_of(path: &Path) -> &Path {

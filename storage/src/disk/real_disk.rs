@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use crate::directory;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::geteuid;
@@ -152,7 +153,7 @@ impl Disk for RealDisk {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
         created.map_err(|error| self.explain(&path, error))?;
         // Callers cannot sync the directories above the root.
-        parents.iter().try_for_each(|parent| File::open(parent)?.sync_all())
+        parents.iter().try_for_each(|parent| directory::flush(&File::open(parent)?))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -184,7 +185,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.directory(self.path(dir)?)?.sync_all()
+        directory::flush(&*self.directory(self.path(dir)?)?)
     }
 
     fn pause(&self, duration: Duration) {

@@ -1,6 +1,6 @@
 //! The stored state that lets an interrupted import resume and apply every line exactly once.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -58,7 +58,7 @@ impl ImportState {
     ) -> io::Result<(Self, bool)> {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            File::open(parent)?.sync_all()?;
+            quorate::directory::flush_if_supported(parent)?;
         }
         let path = directory.join(format!("{digest}.json"));
         if !anew {

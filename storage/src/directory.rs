@@ -1,0 +1,48 @@
+//! Flushes of directories, which some shares and FUSE mounts refuse.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+/// Makes the names in a directory durable.
+///
+/// # Errors
+///
+/// [`ErrorKind::Unsupported`] if the file system has no such flush.
+pub fn flush(directory: &File) -> io::Result<()> {
+    directory.sync_all().map_err(|error| match error.kind() {
+        ErrorKind::InvalidInput | ErrorKind::Unsupported => io::Error::new(
+            ErrorKind::Unsupported,
+            "the file system cannot flush a directory, so a crash could lose new files; use a \
+             local disk",
+        ),
+        _ => error,
+    })
+}
+
+/// Like [`flush`], for a copy of the data. On a file system that has no such flush, the names are
+/// as durable as it makes them.
+///
+/// # Errors
+///
+/// The directory cannot be opened, or its flush has failed.
+pub fn flush_if_supported(directory: &Path) -> io::Result<()> {
+    match flush(&File::open(directory)?) {
+        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(()),
+        flushed => flushed,
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_flush_is_named_and_is_no_error_for_a_copy() {
+        // Like some shares, this file system answers the flush with EINVAL.
+        let error = flush(&File::open("/proc").unwrap()).unwrap_err();
+        assert!(error.to_string().contains("cannot flush a directory"), "{error}");
+        flush_if_supported(Path::new("/proc")).unwrap();
+        flush_if_supported(Path::new("/proc/missing")).unwrap_err();
+    }
+}
