@@ -3,7 +3,8 @@
 use crate::ndjson::{Lines, canonical, parse};
 
 pub(crate) fn check(bytes: &[u8]) {
-    let mut lines = Lines::new(bytes);
+    let mut rest = bytes;
+    let mut lines = Lines::new(&mut rest);
     let mut before = 0;
     while let Some((number, line)) = lines.next(parse).expect("in-memory I/O cannot fail") {
         assert!(number > before, "a line is read twice");
@@ -17,7 +18,7 @@ pub(crate) fn check(bytes: &[u8]) {
             Err(bad) => assert!(!bad.to_string().is_empty(), "the error message is empty"),
         }
     }
-    assert_eq!(lines.bytes(), bytes.len() as u64, "some input bytes were not consumed");
+    assert!(rest.is_empty(), "some input bytes were not consumed");
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {

@@ -623,10 +623,23 @@ pub(crate) struct ImportArgs {
     /// The file's format [default: detected from its beginning and its name]
     #[arg(long, value_enum)]
     pub(crate) format: Option<ImportFormat>,
+    /// The encoding of a file without a byte order mark, such as windows-1252 [default: utf-8]
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    pub(crate) encoding: Option<&'static encoding_rs::Encoding>,
+    /// The character between the fields of a table, or `tab` [default: detected from the header]
+    #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
+    pub(crate) delimiter: Option<u8>,
+    /// The line of a table's header; the lines above it are skipped [default: detected]
+    #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) header_line: Option<u64>,
+    /// The columns of a table without a header, or with --header-line in place of its names; an
+    /// empty name skips its column
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    pub(crate) columns: Option<Vec<String>>,
     /// Put each object or row into this namespace
     #[arg(long, value_name = "ORG/NS", value_parser = shard, requires = "key")]
     pub(crate) into: Option<ShardKey>,
-    /// With --into: the field or column that holds the key
+    /// With --into: the field or column that holds the key; `a.b` is a nested field
     #[arg(long, value_name = "FIELD", requires = "into")]
     pub(crate) key: Option<String>,
     /// With --into: the field or column that holds the value [default: the whole record, as JSON]
@@ -645,6 +658,19 @@ pub(crate) struct ImportArgs {
     /// Start from the first line instead of resuming an unfinished import of this file
     #[arg(long)]
     pub(crate) anew: bool,
+}
+
+fn encoding(name: &str) -> Result<&'static encoding_rs::Encoding, &'static str> {
+    encoding_rs::Encoding::for_label_no_replacement(name.as_bytes())
+        .ok_or("expected an encoding of the web, such as windows-1252, shift_jis or utf-16le")
+}
+
+fn delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("expected `tab`, or one ASCII character that is no quote"),
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -21,8 +21,11 @@
 mod chunk;
 mod csv;
 mod cursor;
+#[cfg(test)]
+mod generated;
 mod header;
 mod json_array;
+mod json_fields;
 mod json_layout;
 mod mapping;
 mod operation;
@@ -34,11 +37,12 @@ mod session;
 mod source;
 mod state;
 mod summary;
+mod table;
+mod text;
 mod window;
 
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
-use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +83,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Failure> {
     // Check first, so that an unreadable file does not leave an empty data directory behind.
-    Source::new(open_regular(&arguments.file)?, arguments)?.check_syntax()?;
+    let source = Source::new(open_regular(&arguments.file)?, arguments)?;
     let state_dir = match &arguments.state {
         Some(state) => state.clone(),
         None => spec.import_state()?,
@@ -88,7 +92,7 @@ pub(crate) async fn run(
     // A local in-memory node loses its data when this process exits.
     let forgets = matches!(&target, Target::Node(node) if node.any().status().durability == Durability::Memory);
     let state_dir = (!forgets).then_some(&*state_dir);
-    let imported = import(&target.kv_backend(), state_dir, arguments, within.time()).await;
+    let imported = import(&target.kv_backend(), state_dir, source, within.time()).await;
     let result = imported.and_then(|summary| {
         print_done(output, || summary.json(), || summary.to_string());
         match &summary.denial {
@@ -119,21 +123,11 @@ fn open_regular(file: &Path) -> Result<File, Failure> {
 async fn import(
     backend: &Arc<dyn Backend>,
     state_dir: Option<&Path>,
-    options: &ImportArgs,
+    source: Source<'_>,
     within: Duration,
 ) -> Result<Summary, Failure> {
-    let named =
-        |error: std::io::Error| Failure::usage(format!("{}: {error}", options.file.display()));
-    let mut file = File::open(&options.file).map_err(named)?;
-    let bytes_total = file.metadata().map_err(named)?.len();
-    let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(&file).map_err(named)?;
-    file.rewind().map_err(named)?;
-    let digest = hasher.finalize();
-
-    let source = Source::new(file, options)?;
-    let identity = source.identity(&digest);
-
+    let (Source { options, digest, bytes_total, .. }, identity) = (&source, source.identity());
+    let (options, digest, bytes_total) = (*options, *digest, *bytes_total);
     let status = backend.status();
     let (session, resumed) = Session::begin(backend, state_dir, &identity, options, within)?;
     let mut import = Import {
@@ -475,6 +469,16 @@ mod tests {
     const WITHIN: Duration = Duration::from_secs(60);
     const LINES: u64 = 3000;
 
+    async fn import(
+        backend: &Arc<dyn Backend>,
+        state_dir: Option<&Path>,
+        options: &ImportArgs,
+        within: Duration,
+    ) -> Result<Summary, Failure> {
+        let source = Source::new(open_regular(&options.file)?, options)?;
+        super::import(backend, state_dir, source, within).await
+    }
+
     /// Writes lines that repeat keys, so that their order matters, plus bad and blank lines.
     fn write_file(directory: &Path) -> ImportArgs {
         let file = directory.join("lines.ndjson");
@@ -500,10 +504,14 @@ mod tests {
         arguments_for(file)
     }
 
-    fn arguments_for(file: PathBuf) -> ImportArgs {
+    pub(super) fn arguments_for(file: PathBuf) -> ImportArgs {
         ImportArgs {
             file,
             format: None,
+            encoding: None,
+            delimiter: None,
+            header_line: None,
+            columns: None,
             into: None,
             key: None,
             value: None,
@@ -617,7 +625,9 @@ mod tests {
     async fn arrays_and_tables_resume_only_with_the_same_options() {
         let objects: Vec<_> = (0..900).map(|n| format!(r#"{{"id":{},"n":{n}}}"#, n % 70)).collect();
         let rows: String = (0..900).map(|n| format!("{};\"{n}\r\"\r", n % 70)).collect();
-        for content in [format!("[{}]", objects.join(",")), format!("\u{feff}id;n\r{rows}")] {
+        let (array, table) = (format!("[{}]", objects.join(",")), format!("\u{feff}id;n\r{rows}"));
+        let wide = Vec::from_iter(table.encode_utf16().flat_map(u16::to_le_bytes));
+        for content in [array.into_bytes(), table.into_bytes(), wide] {
             let directory = tempfile::tempdir().unwrap();
             let mut arguments = arguments_for(directory.path().join("records"));
             std::fs::write(&arguments.file, content).unwrap();

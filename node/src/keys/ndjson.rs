@@ -14,17 +14,11 @@ pub(crate) struct Lines<R> {
     reader: R,
     buffer: Vec<u8>,
     number: u64,
-    bytes: u64,
 }
 
 impl<R: BufRead> Lines<R> {
     pub(crate) fn new(reader: R) -> Self {
-        Self { reader, buffer: Vec::new(), number: 0, bytes: 0 }
-    }
-
-    /// Returns the number of bytes read.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+        Self { reader, buffer: Vec::new(), number: 0 }
     }
 
     /// Returns the next non-blank line and its number. An overlong line is skipped and reported as
@@ -42,10 +36,9 @@ impl<R: BufRead> Lines<R> {
                 return Ok(None);
             }
             self.number += 1;
-            self.bytes += read as u64;
             let whole = self.buffer.last() == Some(&b'\n');
             if !whole && self.buffer.len() > LINE_BYTES_MAX {
-                self.bytes += self.reader.skip_until(b'\n')? as u64;
+                self.reader.skip_until(b'\n')?;
                 let reason = format!("is longer than {LINE_BYTES_MAX} bytes");
                 let bad = BadLine { line: self.number, column: None, reason };
                 return Ok(Some((self.number, Err(bad))));

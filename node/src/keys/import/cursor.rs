@@ -1,4 +1,4 @@
-//! Reads a file byte by byte, and knows the line and column.
+//! Reads a file, and knows the line and column.
 
 use std::io::{self, BufRead};
 
@@ -47,11 +47,13 @@ pub(super) struct Cursor<R> {
     line: u64,
     column: usize,
     bytes: u64,
+    /// Whether the last byte was CR, so that an LF ends the same line.
+    is_after_cr: bool,
 }
 
 impl<R: BufRead> Cursor<R> {
     pub(super) const fn new(reader: R) -> Self {
-        Self { reader, line: 1, column: 1, bytes: 0 }
+        Self { reader, line: 1, column: 1, bytes: 0, is_after_cr: false }
     }
 
     /// Returns the location of the next byte.
@@ -68,16 +70,31 @@ impl<R: BufRead> Cursor<R> {
         Ok(self.reader.fill_buf()?.first().copied())
     }
 
-    /// Consumes a byte. A line ends with LF, CRLF or CR.
-    pub(super) fn next(&mut self) -> io::Result<Option<u8>> {
-        let Some(byte) = self.peek()? else { return Ok(None) };
-        self.reader.consume(1);
-        self.bytes += 1;
-        self.column += 1;
-        if byte == b'\n' || (byte == b'\r' && self.peek()? != Some(b'\n')) {
-            (self.line, self.column) = (self.line + 1, 1);
+    /// Returns the next bytes, or none at the end of the file.
+    pub(super) fn buffer(&mut self) -> io::Result<&[u8]> {
+        self.reader.fill_buf()
+    }
+
+    /// Consumes the first `count` bytes of the buffer. A line ends with LF, CRLF or CR.
+    #[inline]
+    pub(super) fn advance(&mut self, count: usize) -> io::Result<()> {
+        for byte in &self.reader.fill_buf()?[..count] {
+            self.column += 1;
+            if matches!(byte, b'\r' | b'\n') {
+                self.line += u64::from(*byte == b'\r' || !self.is_after_cr);
+                self.column = 1;
+            }
+            self.is_after_cr = *byte == b'\r';
         }
-        Ok(Some(byte))
+        self.reader.consume(count);
+        self.bytes += count as u64;
+        Ok(())
+    }
+
+    pub(super) fn next(&mut self) -> io::Result<Option<u8>> {
+        let byte = self.peek()?;
+        self.advance(usize::from(byte.is_some()))?;
+        Ok(byte)
     }
 
     /// Consumes the next byte if it is `byte`.

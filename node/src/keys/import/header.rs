@@ -1,89 +1,201 @@
-//! Finds the header of a table, below any title and comments.
+//! Finds the header of a table and its delimiter, or says which option must decide them.
 
-use super::csv::{Dialect, Rows};
+use super::csv::{Dialect, Row, Rows};
+use super::cursor::Location;
+use crate::cli::{ImportArgs, ImportFormat};
+use crate::keys::ndjson::BadLine;
 
-/// Maximum number of lines above a header.
-const LINES_ABOVE_MAX: usize = 100;
+/// Maximum number of lines above a header that `--header-line` does not name.
+pub(super) const LINES_ABOVE_MAX: usize = 100;
 
-/// Where the header of a table is, and how it is written.
+/// More lines than this, apart from comments, are another table rather than a title.
+const TITLE_LINES_MAX: usize = 20;
+
+/// The delimiters that spreadsheets and databases write.
+const DELIMITERS: &[u8] = b",;\t|";
+
+/// A line, read as the header.
 #[derive(Debug)]
 pub(super) struct Header {
-    /// The number of lines above it.
-    pub(super) lines_above: usize,
-    /// Whether those have text that a user could miss.
-    pub(super) skips_text: bool,
     pub(super) dialect: Dialect,
-    pub(super) is_usable: bool,
+    pub(super) row: Row,
+    /// Whether lines with text are above it.
+    pub(super) skips_text: bool,
 }
 
-/// A line that is not blank, read as a header.
-struct Candidate {
-    header: Header,
-    is_comment: bool,
-    /// The number of fields that are not empty.
-    width: usize,
+/// A line that is not blank: its number, and the text from its start on.
+type Line<'a> = (u64, &'a [u8]);
+
+/// The first lines of a file.
+pub(super) struct Top<'a> {
+    lines: Vec<Line<'a>>,
+    delimiters: Vec<u8>,
+    has_quoting: bool,
+}
+
+impl<'a> Top<'a> {
+    /// Keeps only the lines that `options` allow as the header, or as the first row without one.
+    pub(super) fn new(start: &'a [u8], options: &ImportArgs) -> Self {
+        let is_tsv = options.format == Some(ImportFormat::Tsv);
+        // Excel names the delimiter in a line of its own.
+        let named = match start {
+            [b's', b'e', b'p', b'=', delimiter, b'\r' | b'\n', ..] => Some(*delimiter),
+            _ => None,
+        };
+        let delimiter = options.delimiter.or_else(|| is_tsv.then_some(b'\t')).or(named);
+        let has_text = |(_, rest): &Line<'_>| {
+            let mut line = rest.iter().take_while(|byte| !matches!(byte, b'\r' | b'\n'));
+            line.any(|byte| !DELIMITERS.contains(byte) && !b" \"".contains(byte))
+        };
+        let all = (1..).zip(line_starts(start)).skip(usize::from(named.is_some()));
+        let lines = match options.header_line {
+            Some(header) => all.filter(|line| line.0 == header).take(1).filter(has_text).collect(),
+            None if options.columns.is_some() => all.filter(has_text).take(1).collect(),
+            None => all.take(LINES_ABOVE_MAX + 1).filter(has_text).collect(),
+        };
+        let delimiters = delimiter.map_or_else(|| DELIMITERS.into(), |it| vec![it]);
+        Self { lines, delimiters, has_quoting: !is_tsv }
+    }
+
+    /// Returns the one line for which `is_usable` holds, and that cannot be a title or a row.
+    pub(super) fn header(
+        &self,
+        is_usable: impl Fn(&[String]) -> bool,
+    ) -> Result<Option<Header>, BadLine> {
+        let (mut found, mut has_rows) = (None::<Header>, false);
+        for (at, line) in self.lines.iter().enumerate() {
+            let candidate = self.candidate(*line, &is_usable);
+            let Some(header) = &found else {
+                if is_json(line.1) {
+                    break;
+                }
+                found = candidate?;
+                continue;
+            };
+            let fields = split(*line, header.dialect).fields;
+            let is_row = header.fits(&fields);
+            // A row can have the name of a column as a value, as `ID` for Idaho. Its numbers and
+            // the rows right above it tell it from a header.
+            let is_data =
+                is_row && has_rows && has_number(&fields) && self.lines[at - 1].0 + 1 == line.0;
+            match candidate.transpose().filter(|_| !is_data) {
+                None => has_rows |= is_row,
+                // The earlier line has no rows, so it is a title.
+                Some(candidate) if !is_row && !has_rows => found = Some(candidate?),
+                Some(_) => {
+                    let (first, second) = (header.row.line, line.0);
+                    return Err(Location::of_line(second).problem(format!(
+                        "lines {first} and {second} could both be the header; pass --header-line \
+                         {first} or --header-line {second}, or if each begins a table, import \
+                         each by itself"
+                    )));
+                }
+            }
+        }
+        found.map(|header| self.below_title(header)).transpose()
+    }
+
+    /// Returns the line that looks most like a header, for the error about its columns. With
+    /// `needs_row`, the next line must fit it.
+    pub(super) fn likeliest(&self, needs_row: bool) -> Option<Header> {
+        let widest = |line: &Line<'_>| self.splits(*line).max_by_key(|it| width(&it.row.fields));
+        let lines = Vec::from_iter(self.lines.iter().filter(|line| !line.1.starts_with(b"#")));
+        let mut headers = lines.iter().enumerate().filter_map(|(at, line)| {
+            let header = widest(line).filter(|it| width(&it.row.fields) > 1)?;
+            let fits = |next: &&Line<'_>| header.fits(&split(**next, header.dialect).fields);
+            (!needs_row || at < 5 && lines.get(at + 1).is_some_and(fits)).then_some(header)
+        });
+        headers.next().or_else(|| widest(self.lines.first().filter(|_| !needs_row)?))
+    }
+
+    fn candidate(
+        &self,
+        line: Line<'_>,
+        is_usable: impl Fn(&[String]) -> bool,
+    ) -> Result<Option<Header>, BadLine> {
+        let usable = self.splits(line).filter(|it| is_usable(&it.row.fields));
+        let (mut split, whole): (Vec<_>, Vec<_>) = usable.partition(|it| it.row.fields.len() > 1);
+        if let [one, other, ..] = &split[..] {
+            let [one, other] = [one, other].map(|it| char::from(it.dialect.delimiter));
+            let reason = format!("both {one:?} and {other:?} could separate; pass --delimiter");
+            return Err(Location::of_line(line.0).problem(reason));
+        }
+        Ok(split.pop().or_else(|| whole.into_iter().next()))
+    }
+
+    /// Fails if the lines above `header` look like a table, whose rows would be lost.
+    fn below_title(&self, header: Header) -> Result<Header, BadLine> {
+        let (number, needed) = (header.row.line, width(&header.row.fields));
+        let is_full = |line: &Line<'_>| {
+            !line.1.starts_with(b"# ") && width(&split(*line, header.dialect).fields) >= needed
+        };
+        let above = self.lines.iter().take_while(|line| line.0 < number);
+        let full = above.clone().filter(|line| is_full(line)).map(|line| line.0).chain([number]);
+        let table = Vec::from_iter(full).windows(2).find(|it| it[0] + 1 == it[1]).map(|it| it[0]);
+        let title = Vec::from_iter(above.clone().filter(|line| !line.1.starts_with(b"#")));
+        match table.or_else(|| (title.len() > TITLE_LINES_MAX).then(|| title[0].0)) {
+            None => Ok(Header { skips_text: above.count() > 0, ..header }),
+            Some(first) => Err(Location::of_line(first).problem(format!(
+                "a table seems to begin here, but only line {number} has the required columns; \
+                 check --key and --value, or pass --header-line {number} to skip all above it"
+            ))),
+        }
+    }
+
+    /// Reads a line with each delimiter.
+    fn splits(&self, line: Line<'_>) -> impl Iterator<Item = Header> {
+        self.delimiters.iter().map(move |delimiter| {
+            let (delimiter, has_quoting) = (*delimiter, self.has_quoting);
+            let mut dialect = Dialect { delimiter, is_padded: false, has_quoting };
+            let mut row = split(line, dialect);
+            // The second field is enough, because a quote after a space would not join the others.
+            if has_quoting && row.fields.get(1).is_some_and(|name| name.starts_with(' ')) {
+                let is_padded = |name: &String| name.starts_with(' ') || name.ends_with('"');
+                dialect.is_padded = row.fields[1..].iter().all(is_padded);
+                row = split(line, dialect);
+            }
+            Header { dialect, row, skips_text: false }
+        })
+    }
 }
 
 impl Header {
-    /// Returns the first line of `start`, the beginning of a file, for which `is_usable` holds. If
-    /// there is none, returns the line that looks most like a header.
-    pub(super) fn find(start: &[u8], is_usable: impl Fn(&[String]) -> bool) -> Self {
-        let mut above: Vec<Candidate> = Vec::new();
-        // A header can begin with `#`, but a comment can also list the columns.
-        let mut commented = None;
-        for (lines_above, rest) in line_starts(start).take(LINES_ABOVE_MAX + 1).enumerate() {
-            if rest.starts_with(b"{") && !above.is_empty() {
-                break;
-            }
-            let dialect = Dialect::detect(rest, &is_usable);
-            let fields = match Rows::new(rest, dialect).next() {
-                Ok(Some((1, fields))) if !fields[0].starts_with("sep=") => fields,
-                Ok(_) => continue,
-                Err(_) => dialect.guess_fields(rest),
-            };
-            let skips_text = !above.is_empty();
-            let header = Self { lines_above, skips_text, dialect, is_usable: is_usable(&fields) };
-            let width = fields.iter().filter(|field| !field.trim().is_empty()).count();
-            let line = Candidate { header, is_comment: rest.starts_with(b"#"), width };
-            if line.header.is_usable && !above.last().is_some_and(|it| it.is_row_above(&line)) {
-                if !line.is_comment {
-                    return line.header;
-                }
-                commented = Some(above.len());
-            } else if commented.is_some() && !line.is_comment {
-                break;
-            }
-            above.push(line);
-        }
-        let first_row = above.iter().position(|line| !line.is_comment && line.width > 1);
-        let best = above.into_iter().nth(commented.or(first_row).unwrap_or(0));
-        best.map_or_else(
-            || Self {
-                lines_above: 0,
-                skips_text: false,
-                dialect: Dialect::detect(start, &is_usable),
-                is_usable: false,
-            },
-            |line| line.header,
-        )
+    fn fits(&self, fields: &[String]) -> bool {
+        let named = named(&self.row.fields);
+        fields.len() >= named && fields[named..].iter().all(String::is_empty)
     }
 }
 
-impl Candidate {
-    /// Returns whether both are rows of one table. `line` then only has a column's name as a value.
-    fn is_row_above(&self, line: &Self) -> bool {
-        let (upper, lower) = (&self.header, &line.header);
-        !self.is_comment
-            && self.width > 1
-            && (self.width, upper.dialect) == (line.width, lower.dialect)
-            && upper.lines_above + 1 == lower.lines_above
-    }
+/// Returns the number of fields without the empty ones at the end.
+pub(super) fn named(fields: &[String]) -> usize {
+    fields.iter().rposition(|name| !name.trim().is_empty()).map_or(0, |last| last + 1)
+}
+
+pub(super) fn has_number(fields: &[String]) -> bool {
+    fields.iter().any(|field| field.starts_with(|first: char| first.is_ascii_digit()))
+}
+
+/// Returns whether a text begins like a JSON object.
+pub(super) fn is_json(text: &[u8]) -> bool {
+    matches!(text, [b'{', rest @ ..] if matches!(rest.trim_ascii_start(), [] | [b'"' | b'}', ..]))
 }
 
 /// Returns the text from the start of each line on. A line ends with LF, CRLF or CR.
-fn line_starts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn line_starts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(Some(text), |rest| {
         let end = rest.iter().position(|byte| matches!(byte, b'\r' | b'\n'))?;
         Some(&rest[end + if rest[end..].starts_with(b"\r\n") { 2 } else { 1 }..])
     })
+}
+
+fn width(fields: &[String]) -> usize {
+    fields.iter().filter(|field| !field.trim().is_empty()).count()
+}
+
+/// Reads the row that begins at a line. A row beyond the limits has no fields.
+fn split((line, rest): Line<'_>, dialect: Dialect) -> Row {
+    let mut row = Rows::new(rest, dialect).next().ok().flatten().unwrap_or_default();
+    row.line = line;
+    row.flaw.iter_mut().for_each(|flaw| flaw.line += line - 1);
+    row
 }

@@ -33,10 +33,6 @@ impl<R: BufRead> Elements<R> {
         Ok(Self { cursor, buffer: Vec::new(), is_closed, is_array })
     }
 
-    pub(super) const fn bytes(&self) -> u64 {
-        self.cursor.bytes()
-    }
-
     /// Returns the next element, which is valid JSON, and where it begins.
     pub(super) fn next(&mut self) -> Result<Option<(Location, &[u8])>, Unreadable> {
         self.cursor.skip_while(is_space)?;

@@ -1,13 +1,13 @@
 //! Turns the objects and rows of a file into operations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate::ShardKey;
 use quorate::ndjson::json_reason;
-use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::json_array::minified;
+use super::json_fields::Fields;
 use crate::cli::ImportArgs;
 use crate::keys::ndjson::{self, Line};
 
@@ -46,11 +46,11 @@ impl Mapping {
         let Self::Records { shard, key, value } = self else {
             return ndjson::parse(json, 0).map_err(|bad| bad.reason);
         };
-        // Raw values keep the digits of numbers that a float cannot hold.
-        let fields: BTreeMap<String, &RawValue> =
-            serde_json::from_slice(json).map_err(|error| json_reason(&error))?;
-        let field = |name: &String| {
-            fields.get(name).map(|raw| raw.get()).ok_or_else(|| format!("missing field `{name}`"))
+        let fields: Fields<'_> = serde_json::from_slice(json).map_err(|it| json_reason(&it))?;
+        let field = |name: &String| match fields.find(name)[..] {
+            [] => Err(format!("missing field `{name}`")),
+            [raw] => Ok(raw),
+            _ => Err(format!("the object has the field `{name}` twice")),
         };
         let text = |raw: &str| serde_json::from_str::<String>(raw).map_err(|it| json_reason(&it));
         let key = match field(key)? {
@@ -58,7 +58,15 @@ impl Mapping {
             raw if raw.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => {
                 raw.to_owned()
             }
-            _ => return Err(format!("the key `{key}` must be a string or a number")),
+            raw => {
+                let inner = serde_json::from_str(raw)
+                    .ok()
+                    .and_then(|it: Fields<'_>| it.0.into_iter().next());
+                let advice =
+                    inner.map(|(name, _)| format!("; try --key {:?}", format!("{key}.{name}")));
+                let advice = advice.unwrap_or_default().replace('"', "'");
+                return Err(format!("the key `{key}` must be a string or a number{advice}"));
+            }
         };
         let value = match value.as_ref().map(field).transpose()? {
             Some(raw) if raw.starts_with('"') => text(raw)?.into_bytes(),
@@ -68,32 +76,52 @@ impl Mapping {
         Ok(Line { shard: shard.clone(), key, value: Some(value) })
     }
 
+    /// Returns whether the value has all columns of a row.
+    pub(super) const fn keeps_all(&self) -> bool {
+        !matches!(self, Self::Records { value: Some(_), .. })
+    }
+
+    /// Returns whether a line of a table has the columns that a header needs.
+    pub(super) fn has_required(&self, fields: &[String]) -> bool {
+        self.required().iter().all(|name| fields.iter().any(|it| is_alike(it.trim(), name)))
+    }
+
+    fn required(&self) -> Vec<&str> {
+        match self {
+            Self::Operations => OPERATION_COLUMNS[..3].into(),
+            Self::Records { key, value, .. } => {
+                std::iter::once(key).chain(value).map(String::as_str).collect()
+            }
+        }
+    }
+
     /// Checks the header of a CSV file, and returns the names of its columns.
     pub(super) fn columns(&self, header: &[String]) -> Result<Vec<String>, String> {
         let mut names: Vec<_> = header.iter().map(|name| name.trim().to_owned()).collect();
-        let (required, advice) = match self {
-            Self::Operations => {
-                names.iter_mut().for_each(|name| name.make_ascii_lowercase());
-                let advice =
-                    "for any other table, name its namespace and key with --into and --key";
-                (OPERATION_COLUMNS[..3].to_vec(), advice)
-            }
-            Self::Records { key, value, .. } => {
-                let required = std::iter::once(key).chain(value).map(String::as_str);
-                (
-                    required.collect(),
-                    "check --key and --value, and put a blank line between a title and the header",
-                )
-            }
-        };
+        let (required, mut advice) =
+            (self.required(), "check --key and --value, or pass --columns");
+        if matches!(self, Self::Operations) {
+            names.iter_mut().for_each(|name| name.make_ascii_lowercase());
+            advice = "for any other table, name its namespace and key with --into and --key";
+        }
         if let Some(missing) = required.iter().find(|name| position(&names, name).is_none()) {
             let found: String = names.join(", ").chars().take(200).collect();
             return Err(format!("the header has no column `{missing}`, only {found:?}; {advice}"));
         }
+        let is_unclear = |name: &&&str| {
+            !names.iter().any(|it| it == **name)
+                && names.iter().filter(|it| is_alike(it, name)).count() > 1
+        };
+        if let Some(name) = required.iter().find(is_unclear) {
+            return Err(format!("several columns match `{name}`; spell it as the header does"));
+        }
         let mut seen = BTreeSet::new();
         for name in names.iter().filter(|name| !name.is_empty()) {
             if !seen.insert(name) {
-                return Err(format!("the header has the column {name:?} twice"));
+                return Err(format!(
+                    "the header has the column {name:?} twice; rename one with --header-line and \
+                     --columns"
+                ));
             }
             if matches!(self, Self::Operations) && !OPERATION_COLUMNS.contains(&name.as_str()) {
                 let expected = OPERATION_COLUMNS.join(", ");
@@ -103,25 +131,8 @@ impl Mapping {
         Ok(names)
     }
 
-    /// Converts a row of a CSV file with these `columns`.
+    /// Converts a row of a CSV file, which has a field for each named column.
     pub(super) fn row(&self, columns: &[String], fields: &[String]) -> Result<Line, String> {
-        // Spreadsheets add empty columns, to some rows or to all.
-        let named = columns.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1);
-        let is_unnamed = |at: usize| columns.get(at).is_none_or(String::is_empty);
-        if fields.len() < named {
-            return Err(format!("has {} fields, but the header has {named}", fields.len()));
-        }
-        // pandas and R number the rows in a first column without a name.
-        let is_numbered = fields.first().is_some_and(|it| it.parse::<u64>().is_ok());
-        if let Some(at) = (usize::from(is_numbered)..fields.len())
-            .find(|at| is_unnamed(*at) && !fields[*at].is_empty())
-        {
-            return Err(format!(
-                "field {} has no name in the header; name it, or quote a field that contains the \
-                 delimiter",
-                at + 1
-            ));
-        }
         let field = |name: &str| position(columns, name).map(|at| fields[at].as_str());
         let Self::Records { shard, key, value } = self else {
             return self.object(operation(field).to_string().as_bytes());
@@ -144,8 +155,12 @@ impl Mapping {
 /// Finds a column by its exact name, or else regardless of case.
 fn position(columns: &[String], name: &str) -> Option<usize> {
     let exact = columns.iter().position(|column| column == name);
-    let found = exact.or_else(|| columns.iter().position(|it| it.eq_ignore_ascii_case(name)));
+    let found = exact.or_else(|| columns.iter().position(|it| is_alike(it, name)));
     found.filter(|_| !name.is_empty())
+}
+
+fn is_alike(one: &str, other: &str) -> bool {
+    one.chars().flat_map(char::to_lowercase).eq(other.chars().flat_map(char::to_lowercase))
 }
 
 /// Returns a row as the JSON object of its operation. CSV cannot omit a field, so an empty one
@@ -198,13 +213,33 @@ mod tests {
     }
 
     #[test]
+    fn nested_field_is_found_unless_it_is_ambiguous() {
+        for (json, expected) in [
+            (r#"{"id":7,"a":{"b.c":"x"}}"#, "7=x"),
+            (r#"{"id":7,"a.b":{"c":"x"},"a":[]}"#, "7=x"),
+            (r#"{"id":7,"a":{"b":{"c":"y"}},"a.b.c":"x"}"#, "7=x"),
+            (
+                r#"{"id":7,"a":{"b":{"c":1}},"a.b":{"c":2}}"#,
+                "the object has the field `a.b.c` twice",
+            ),
+            (r#"{"id":7,"id":8}"#, "the object has the field `id` twice"),
+            (
+                r#"{"id":{"$oid":"7"}}"#,
+                "the key `id` must be a string or a number; try --key 'id.$oid'",
+            ),
+        ] {
+            assert_eq!(shown(records(Some("a.b.c")).object(json.as_bytes())), expected);
+        }
+    }
+
+    #[test]
     fn rows_become_records_or_operations() {
         let (whole, operations) = (&records(None), &Mapping::Operations);
         for (mapping, header, fields, expected) in [
             (whole, "z, ID ,", "1,007,,", r#"007={"z":"1","ID":"007"}"#),
             (&records(Some("z")), "z,id", "1,7", "7=1"),
-            (whole, "id,z", "7", "has 1 fields, but the header has 2"),
-            (whole, "id,z", "7,1,5", "field 3 has no name in the header"),
+            (whole, "Id,ID", "", "several columns match `id`"),
+            (whole, "ID,id", "1,7", r#"7={"ID":"1","id":"7"}"#),
             (whole, "id,z,z", "", "the header has the column \"z\" twice"),
             (whole, "Report", "", "the header has no column `id`"),
             (operations, "Org,NS,key,text", "o,n,k,", "k="),

@@ -1,24 +1,30 @@
 //! The records of the file to import, in any of its formats.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
+use std::io::{self, BufReader, Read as _, Seek as _};
 use std::path::Path;
+use std::sync::Arc;
 
-use super::csv::{Dialect, Rows};
+use super::csv::Rows;
 use super::cursor::{Location, Unreadable};
-use super::header::Header;
+use super::header::{LINES_ABOVE_MAX, Top, is_json, line_starts, named};
 use super::json_array::Elements;
 use super::json_layout;
 use super::mapping::Mapping;
+use super::table::Table;
+use super::text::{INVALID_TEXT, Text};
 use crate::cli::{ImportArgs, ImportFormat};
 use crate::exit::Failure;
 use crate::keys::ndjson::{self, BadLine, Line, Lines};
-use crate::terminal::stderr::eprint_line;
 
-/// The size of the read buffer. The format and a CSV header are detected from its first content.
-const BUFFER_BYTES: usize = 1 << 20;
+/// How much of a file shows its format and its header.
+const START_BYTES: u64 = 1 << 20;
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+const UNKNOWN_FORMAT: &str = "the file is in none of the formats that can be imported: NDJSON, a \
+    JSON array, or CSV or TSV with the required columns. Unpack it, or save it in one of them. If \
+    it has such a format, pass --format, --encoding or --columns";
+
+type Input = Text<BufReader<Arc<File>>>;
 
 /// An operation of the file.
 #[derive(Debug)]
@@ -31,200 +37,226 @@ pub(super) struct Record {
 
 #[derive(Debug)]
 pub(super) struct Source<'a> {
-    path: &'a Path,
+    pub(super) options: &'a ImportArgs,
+    file: Arc<File>,
+    /// The digest of the file.
+    pub(super) digest: blake3::Hash,
+    pub(super) bytes_total: u64,
     mapping: Mapping,
     reader: Reader,
 }
 
 #[derive(Debug)]
 enum Reader {
-    Lines(Lines<BufReader<File>>),
-    Array { elements: Elements<BufReader<File>>, count: u64 },
-    Table { rows: Rows<BufReader<File>>, columns: Vec<String>, header: Header },
+    Lines(Lines<Input>),
+    Array { elements: Elements<Input>, count: u64 },
+    Table { rows: Rows<Input>, table: Table },
 }
 
 impl<'a> Source<'a> {
-    /// Begins to read `file`, which is the one that `arguments` name.
-    pub(super) fn new(file: File, arguments: &'a ImportArgs) -> Result<Self, Failure> {
-        let (path, mapping) = (&*arguments.file, Mapping::of(arguments));
-        let reader =
-            Reader::new(file, arguments, &mapping).map_err(|error| failure(path, error))?;
-        Ok(Self { path, mapping, reader })
+    /// Decides how to read `file`, which is the one that `options` name. Fails if that is in doubt,
+    /// or if a mistake in one record can hide where the next begins.
+    pub(super) fn new(file: File, options: &'a ImportArgs) -> Result<Self, Failure> {
+        let (file, mapping) = (Arc::new(file), Mapping::of(options));
+        let read = || {
+            let mut hasher = blake3::Hasher::new();
+            hasher.update_reader(&*file)?;
+            Ok((hasher.finalize(), hasher.count(), Reader::new(&file, options, &mapping)?))
+        };
+        let (digest, bytes_total, reader) = read().map_err(|it| failure(&options.file, it))?;
+        Ok(Self { options, file, digest, bytes_total, mapping, reader })
     }
 
-    /// Reads the whole file if a mistake in one record can hide where the next begins.
-    pub(super) fn check_syntax(mut self) -> Result<(), Failure> {
-        let mut has_warned = false;
-        loop {
-            let has_more = match &mut self.reader {
-                Reader::Lines(_) => Ok(false),
-                Reader::Array { elements, .. } => elements.next().map(|next| next.is_some()),
-                Reader::Table { rows, header, .. } => rows.next().map(|next| {
-                    let Some((line, fields)) = next else { return false };
-                    let has_rows = |field: &String| field.contains('\n') && field.contains('\t');
-                    if header.dialect.has_tabs() && !has_warned && fields.iter().any(has_rows) {
-                        has_warned = true;
-                        let problem = "quotes join several lines; `--format tsv` keeps them apart";
-                        eprint_line(&format!("{}:{line}: {problem}\n", self.path.display()));
-                    }
-                    true
-                }),
-            };
-            if !has_more.map_err(|error| failure(self.path, error))? {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Returns the key of the import's progress, given the digest of the file. The same serial
-    /// stands for another operation if the file is read in another way.
-    pub(super) fn identity(&self, content: &blake3::Hash) -> blake3::Hash {
+    /// Returns the key of the import's progress. The same serial stands for another operation if
+    /// the file is read in another way.
+    pub(super) fn identity(&self) -> blake3::Hash {
+        let ImportArgs { encoding, delimiter, header_line, columns, .. } = self.options;
+        let choices =
+            serde_json::json!([encoding.map(|it| it.name()), delimiter, header_line, columns]);
+        // Imports that an older version began have the keys without choices.
+        let choices = Some(choices).filter(|it| *it != serde_json::json!([(), (), (), ()]));
         let format = match (&self.reader, &self.mapping) {
-            // Imports that an older version began have this key.
-            (Reader::Lines(_), Mapping::Operations) => return *content,
+            (Reader::Lines(_), Mapping::Operations) if choices.is_none() => return self.digest,
             (Reader::Lines(_), _) => "ndjson",
             (Reader::Array { .. }, _) => "json",
-            (Reader::Table { header, .. }, _) if header.dialect == Dialect::TSV => "tsv",
-            (Reader::Table { .. }, _) => "csv",
+            (Reader::Table { table, .. }, _) if table.dialect.has_quoting => "csv",
+            (Reader::Table { .. }, _) => "tsv",
         };
         let records = match &self.mapping {
             Mapping::Operations => None,
             Mapping::Records { shard, key, value } => Some((shard.as_str(), key, value)),
         };
-        let identity = serde_json::json!([content.to_string(), format, records]);
-        blake3::hash(identity.to_string().as_bytes())
+        let identity = serde_json::json!([self.digest.to_string(), format, records]).to_string();
+        blake3::hash((identity + &choices.map(|it| it.to_string()).unwrap_or_default()).as_bytes())
     }
 
     /// Returns the choices in reading the file that its user should know.
     pub(super) fn notes(&self) -> Vec<String> {
-        let Reader::Table { header, columns, .. } = &self.reader else { return Vec::new() };
-        let (path, line) = (self.path.display(), header.lines_above + 1);
-        let title = format!("{path}: the header is in line {line}; the lines above it are skipped");
-        let quotes = format!("{path}: quotes are kept as text; `--format csv` removes them");
-        let numbers = format!("{path}: the first column has no name; its row numbers are skipped");
-        let notes = [
-            (columns[0].is_empty(), numbers),
-            (header.skips_text, title),
-            (header.dialect == Dialect::TSV, quotes),
-        ];
-        notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
+        let Reader::Table { table, .. } = &self.reader else { return Vec::new() };
+        table.notes.iter().map(|note| format!("{}: {note}", self.options.file.display())).collect()
     }
 
-    /// Returns the number of bytes read.
+    /// Returns about how many bytes of the file are read.
     pub(super) fn bytes(&self) -> u64 {
-        match &self.reader {
-            Reader::Lines(lines) => lines.bytes(),
-            Reader::Array { elements, .. } => elements.bytes(),
-            Reader::Table { rows, .. } => rows.bytes(),
-        }
+        (&*self.file).stream_position().unwrap_or_default()
     }
 
     /// Returns the next record, or why it is not an operation.
     pub(super) fn next(&mut self) -> Result<Option<Result<Record, BadLine>>, Failure> {
-        self.reader.next(&self.mapping).map_err(|error| failure(self.path, error))
+        self.reader.next(&self.mapping).map_err(|error| failure(&self.options.file, error))
     }
 }
 
 impl Reader {
-    fn new(file: File, arguments: &ImportArgs, mapping: &Mapping) -> Result<Self, Unreadable> {
-        let mut reader = BufReader::with_capacity(BUFFER_BYTES, file);
-        match reader.fill_buf()? {
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-                let reason = "the file is UTF-16; save it as UTF-8, or convert it with `iconv -f \
-                              UTF-16 -t UTF-8`";
+    fn new(file: &Arc<File>, options: &ImportArgs, mapping: &Mapping) -> Result<Self, Unreadable> {
+        let open = || -> io::Result<Input> {
+            (&**file).rewind()?;
+            let raw = BufReader::with_capacity(64 << 10, Arc::clone(file));
+            Ok(Text::new(raw, options.encoding.unwrap_or(encoding_rs::UTF_8)))
+        };
+        let mut start = Vec::new();
+        open()?.take(START_BYTES).read_to_end(&mut start)?;
+        let has_table_option = options.delimiter.is_some()
+            || options.header_line.is_some()
+            || options.columns.is_some();
+        let is_table = match options.format {
+            Some(ImportFormat::Json | ImportFormat::Ndjson) if has_table_option => {
+                let reason = "--delimiter, --header-line and --columns apply only to tables";
                 return Err(Location::of_line(1).problem(reason).into());
             }
-            start if start.starts_with(UTF8_MARK) => reader.consume(UTF8_MARK.len()),
-            _ => {}
-        }
-        let mut format =
-            arguments.format.unwrap_or_else(|| detect(&arguments.file, reader.buffer(), mapping));
-        if arguments.format.is_none() && format == ImportFormat::Ndjson {
-            // A nested object on a line of its own would pass for a record.
-            let start = reader.stream_position()?;
-            if json_layout::spans_lines(&mut reader)? {
-                format = ImportFormat::Json;
+            Some(format) => matches!(format, ImportFormat::Csv | ImportFormat::Tsv),
+            None => has_table_option,
+        };
+        let mut format = options.format.or_else(|| json_format(&options.file, &start));
+        if is_table || format.is_none() {
+            if let Some(table) = find_table(&start, (options, mapping), is_table, open)? {
+                return Ok(Self::Table { rows: table.rows(open()?)?, table });
             }
-            reader.seek(SeekFrom::Start(start))?;
-        }
-        Ok(match format {
-            ImportFormat::Ndjson => Self::Lines(Lines::new(reader)),
-            ImportFormat::Json => Self::Array { elements: Elements::new(reader)?, count: 0 },
-            ImportFormat::Csv | ImportFormat::Tsv => Self::table(reader, arguments, mapping)?,
-        })
-    }
-
-    fn table(
-        mut reader: BufReader<File>,
-        arguments: &ImportArgs,
-        mapping: &Mapping,
-    ) -> Result<Self, Unreadable> {
-        let mut header = header(reader.buffer(), mapping);
-        if arguments.format == Some(ImportFormat::Tsv) {
-            header.dialect = Dialect::TSV;
-        } else if header.dialect.has_tabs()
-            && arguments.format.is_none()
-            && !is_named(&arguments.file, "csv")
-        {
-            let start = reader.stream_position()?;
-            let mut rows = Rows::new(&mut reader, header.dialect);
-            rows.skip_lines(header.lines_above)?;
-            if rows.has_quotes_as_text()? {
-                header.dialect = Dialect::TSV;
+            // Bad first lines must not prevent the import of the others.
+            let has_objects = line_starts(&start).take(LINES_ABOVE_MAX + 1).any(is_json);
+            if !has_objects && !is_named(&options.file, "ndjson") || start.contains(&0) {
+                return Err(Location::of_line(1).problem(UNKNOWN_FORMAT).into());
             }
-            reader.seek(SeekFrom::Start(start))?;
         }
-        let mut rows = Rows::new(reader, header.dialect);
-        rows.skip_lines(header.lines_above)?;
-        let (line, names) =
-            rows.next()?.ok_or_else(|| Location::of_line(1).problem("the file has no header"))?;
-        let columns = mapping.columns(&names).map_err(|it| Location::of_line(line).problem(it))?;
-        Ok(Self::Table { rows, columns, header })
+        // A nested object on a line of its own would pass for a record.
+        let may_span = options.format.is_none() && format != Some(ImportFormat::Json);
+        let spans = may_span && json_layout::spans_lines(open()?)?;
+        format = if spans { Some(ImportFormat::Json) } else { format };
+        if format != Some(ImportFormat::Json) {
+            return Ok(Self::Lines(Lines::new(open()?)));
+        }
+        let check = || {
+            let mut elements = Elements::new(open()?)?;
+            while elements.next()?.is_some() {}
+            Ok(())
+        };
+        check().map_err(|mut error| {
+            if let (true, Unreadable::Malformed(problem)) = (spans, &mut error) {
+                problem.reason += "; if each line is one record, pass --format ndjson";
+            }
+            error
+        })?;
+        Ok(Self::Array { elements: Elements::new(open()?)?, count: 0 })
     }
 
     fn next(&mut self, mapping: &Mapping) -> Result<Option<Result<Record, BadLine>>, Unreadable> {
+        let explained = |json: &[u8], bad: BadLine| match str::from_utf8(json) {
+            Ok(_) => bad,
+            Err(_) => BadLine { reason: INVALID_TEXT.into(), ..bad },
+        };
         let next = match self {
             Self::Lines(lines) => {
                 let parse = |json: &[u8], number| match mapping {
                     Mapping::Operations => ndjson::parse(json, number),
                     _ => mapping.object(json).map_err(|it| Location::of_line(number).problem(it)),
                 };
+                let parse = |json: &[u8], at| parse(json, at).map_err(|bad| explained(json, bad));
                 lines.next(parse)?.map(|(number, line)| (number, Location::of_line(number), line))
             }
             Self::Array { elements, count } => elements.next()?.map(|(location, json)| {
                 *count += 1;
-                (*count, location, mapping.object(json).map_err(|it| location.problem(it)))
+                let line = mapping.object(json).map_err(|it| explained(json, location.problem(it)));
+                (*count, location, line)
             }),
-            Self::Table { rows, columns, .. } => rows.next()?.map(|(number, fields)| {
-                let location = Location::of_line(number);
-                (number, location, mapping.row(columns, &fields).map_err(|it| location.problem(it)))
+            Self::Table { rows, table } => rows.next()?.map(|mut row| {
+                let location = Location::of_line(row.line);
+                let checked = row.flaw.take().map_or_else(|| table.check(&row), Err);
+                let line = || mapping.row(&table.columns, &row.fields);
+                (
+                    row.line,
+                    location,
+                    checked.and_then(|()| line().map_err(|it| location.problem(it))),
+                )
             }),
         };
         Ok(next.map(|(serial, location, line)| Ok(Record { serial, location, line: line? })))
     }
 }
 
-fn header(start: &[u8], mapping: &Mapping) -> Header {
-    Header::find(start, |header| mapping.columns(header).is_ok())
+/// Returns `None` if the file is no table. With `is_table`, the options say that it is one.
+fn find_table(
+    start: &[u8],
+    (options, mapping): (&ImportArgs, &Mapping),
+    is_table: bool,
+    open: impl Fn() -> io::Result<Input>,
+) -> Result<Option<Table>, Unreadable> {
+    let (top, is_csv) = (Top::new(start, options), is_named(&options.file, "csv"));
+    let header = top.header(|fields| match &options.columns {
+        // R writes a header without a name for the first column.
+        Some(columns) => {
+            let lacking = usize::from(options.header_line.is_some() && fields.len() > 1);
+            (named(fields)..=fields.len() + lacking).contains(&columns.len())
+        }
+        None => mapping.has_required(fields),
+    });
+    // Archives, workbooks and UTF-16 without its mark have zeros near their start.
+    let lines = if let Ok(Some(header)) = &header { header.row.line as usize } else { usize::MAX };
+    let below = line_starts(start).nth(lines).map_or(0, <[u8]>::len);
+    if start[..start.len() - below].contains(&0) {
+        return Ok(None);
+    }
+    let is_table = is_table || is_csv || is_named(&options.file, "tsv");
+    let header = match (header?, &options.columns) {
+        (Some(header), _) => header,
+        (None, Some(columns)) => {
+            let line = top.likeliest(false).map_or(1, |first| first.row.line);
+            let reason = format!(
+                "the line does not have the {} fields of --columns; check them and --delimiter",
+                columns.len()
+            );
+            return Err(Location::of_line(options.header_line.unwrap_or(line))
+                .problem(reason)
+                .into());
+        }
+        (None, None) if !is_table && line_starts(start).take(LINES_ABOVE_MAX).any(is_json) => {
+            return Ok(None);
+        }
+        (None, None) => match top.likeliest(!is_table) {
+            None if is_table => {
+                let line = Location::of_line(options.header_line.unwrap_or(1));
+                return Err(line.problem("there is no header here").into());
+            }
+            None => return Ok(None),
+            Some(header) => header,
+        },
+    };
+    Table::read(header, (options, mapping), options.format.is_some() || is_csv, open).map(Some)
 }
 
 fn is_named(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|found| found.eq_ignore_ascii_case(extension))
 }
 
-/// Determines the format from the beginning of a file, and then from its name.
-fn detect(path: &Path, start: &[u8], mapping: &Mapping) -> ImportFormat {
+/// Returns the format of a file that begins like JSON, or is empty.
+fn json_format(path: &Path, start: &[u8]) -> Option<ImportFormat> {
     match start.trim_ascii_start() {
-        [b'{', ..] => ImportFormat::Ndjson,
-        [b'[', rest @ ..] if matches!(rest.trim_ascii_start(), [b'{' | b']', ..]) => {
-            ImportFormat::Json
+        [] => Some(ImportFormat::Ndjson),
+        text if is_json(text) => Some(ImportFormat::Ndjson),
+        [b'[', rest @ ..] => {
+            let has_objects = matches!(rest.trim_ascii_start(), [b'{' | b']', ..]);
+            (has_objects || is_named(path, "json")).then_some(ImportFormat::Json)
         }
-        _ if is_named(path, "csv") || is_named(path, "tsv") || header(start, mapping).is_usable => {
-            ImportFormat::Csv
-        }
-        [b'[', ..] if is_named(path, "json") => ImportFormat::Json,
-        // A bad first line must not prevent the import of the others.
-        _ => ImportFormat::Ndjson,
+        _ => None,
     }
 }
 

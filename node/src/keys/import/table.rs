@@ -1,0 +1,199 @@
+//! Decides how a table is read, and refuses one that has two plausible readings.
+
+use std::io::{self, BufRead};
+
+use super::csv::{Dialect, Row, Rows};
+use super::cursor::{Location, Unreadable};
+use super::header::{Header, has_number, named};
+use super::mapping::Mapping;
+use crate::cli::ImportArgs;
+use crate::keys::ndjson::BadLine;
+
+#[derive(Clone, Debug)]
+pub(super) struct Table {
+    pub(super) dialect: Dialect,
+    /// The line of the header, or of the first row if there is none.
+    line: u64,
+    has_header: bool,
+    pub(super) columns: Vec<String>,
+    /// Whether the user has named the columns, so that an empty name skips its column.
+    is_named_by_user: bool,
+    /// The choices that the user should know.
+    pub(super) notes: Vec<String>,
+}
+
+#[derive(Clone, Copy)]
+struct Checks<'a> {
+    /// Whether the first column would be skipped as the numbers of the rows.
+    drops_first: bool,
+    /// Recognises a further header, unless the user has named the only one.
+    header_of: Option<&'a Mapping>,
+}
+
+/// What one pass over the rows has found.
+#[derive(Default)]
+struct Survey {
+    flaw: Option<BadLine>,
+    /// Why the table cannot be imported, although its rows can be read.
+    doubt: Option<BadLine>,
+    first_quoted: Option<u64>,
+    has_doubled_quote: bool,
+    has_bare_quote: bool,
+    misfits: u64,
+}
+
+impl Table {
+    /// Reads the whole file, which each call of `open` begins anew. With `has_known_quoting`, the
+    /// options or the name of the file have said whether quotes enclose fields.
+    pub(super) fn read<R: BufRead>(
+        Header { mut dialect, row, skips_text }: Header,
+        (options, mapping): (&ImportArgs, &Mapping),
+        has_known_quoting: bool,
+        open: impl Fn() -> io::Result<R>,
+    ) -> Result<Self, Unreadable> {
+        let has_header = options.columns.is_none() || options.header_line.is_some();
+        if let Some(flaw) = row.flaw.filter(|_| has_header) {
+            return Err(flaw.into());
+        }
+        // Only a header shows that spaces are no content.
+        dialect.is_padded &= has_header;
+        let (line, names) = (row.line, options.columns.as_ref().unwrap_or(&row.fields));
+        let columns = mapping.columns(names).map_err(|it| Location::of_line(line).problem(it))?;
+        let is_named_by_user = options.columns.is_some();
+        let title = format!("the header is in line {line}; the lines above it are skipped");
+        let notes = Vec::from_iter(skips_text.then_some(title));
+        let mut table = Self { dialect, line, has_header, columns, is_named_by_user, notes };
+
+        let drops_first = table.columns[0].is_empty() && !is_named_by_user && mapping.keeps_all();
+        let checks =
+            Checks { drops_first, header_of: options.header_line.is_none().then_some(mapping) };
+        let mut survey = table.survey(open()?, checks)?;
+        let is_known = has_known_quoting || has_header && row.has_quoted;
+        if let Some(quoted) =
+            survey.first_quoted.filter(|_| dialect.delimiter == b'\t' && !is_known)
+        {
+            // Spreadsheets quote a table with tabs as CSV, and databases do not.
+            let mut plain = table.clone();
+            plain.dialect = Dialect { has_quoting: false, is_padded: false, ..dialect };
+            let as_text = plain.survey(open()?, checks)?;
+            let needs_quoting = survey.flaw.is_none() && survey.misfits < as_text.misfits;
+            let is_spreadsheet = survey.has_doubled_quote || needs_quoting;
+            let is_dump = survey.has_bare_quote || survey.flaw.is_some();
+            if is_dump && !is_spreadsheet || as_text.flaw.is_some() {
+                plain.notes.push("quotes are kept as text".into());
+                (table, survey) = (plain, as_text);
+            } else if is_dump || !is_spreadsheet {
+                let reason = "these quotes may enclose a field or be text; pass --format csv to \
+                              remove them, or --format tsv to keep them";
+                return Err(Location::of_line(quoted).problem(reason).into());
+            }
+        }
+        if let Some(problem) = survey.flaw.or(survey.doubt) {
+            return Err(problem.into());
+        }
+        let numbers = "the first column has no name; its row numbers are skipped";
+        table.notes.extend(drops_first.then(|| numbers.into()));
+        Ok(table)
+    }
+
+    /// Returns the rows below the header.
+    pub(super) fn rows<R: BufRead>(&self, text: R) -> Result<Rows<R>, Unreadable> {
+        let mut rows = Rows::new(text, self.dialect);
+        rows.skip_to(self.line)?;
+        if self.has_header {
+            rows.next()?;
+        }
+        Ok(rows)
+    }
+
+    /// Fails if a row lacks a column, or has a field that no column would store.
+    pub(super) fn check(&self, Row { line, fields, .. }: &Row) -> Result<(), BadLine> {
+        let Self { columns, .. } = self;
+        let has_no_column = |at: &usize| match columns.get(*at) {
+            Some(name) => {
+                name.is_empty() && *at > 0 && !self.is_named_by_user && !fields[*at].is_empty()
+            }
+            // Even an empty field can be the end of a row that a delimiter has shifted.
+            None => true,
+        };
+        let reason = if fields.len() < named(columns) {
+            format!("has {} fields, but the header has {}", fields.len(), named(columns))
+        } else if let Some(at) = (0..fields.len()).find(has_no_column) {
+            format!(
+                "field {} has no name in the header; quote a field that contains the delimiter, \
+                 or name all with --header-line and --columns",
+                at + 1
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Location::of_line(*line).problem(reason))
+    }
+
+    fn survey(&self, text: impl BufRead, checks: Checks<'_>) -> Result<Survey, Unreadable> {
+        let (mut rows, mut survey) = (self.rows(text)?, Survey::default());
+        for number in 0.. {
+            let row = match rows.next() {
+                Ok(Some(row)) => row,
+                Ok(None) => break,
+                Err(Unreadable::Malformed(flaw)) => {
+                    Row { line: flaw.line, flaw: Some(flaw), has_quoted: true, ..Row::default() }
+                }
+                Err(error) => return Err(error),
+            };
+            survey.first_quoted =
+                survey.first_quoted.or_else(|| row.has_quoted.then_some(row.line));
+            survey.has_doubled_quote |= row.has_doubled_quote;
+            survey.has_bare_quote |= row.has_bare_quote;
+            if row.flaw.is_some() {
+                return Ok(Survey { flaw: row.flaw, ..survey });
+            }
+            survey.misfits += u64::from(self.check(&row).is_err());
+            survey.doubt = survey.doubt.or_else(|| self.doubt(&row, number, checks));
+        }
+        Ok(survey)
+    }
+
+    /// Returns why the row with this number, counted from 0, puts the reading in doubt.
+    fn doubt(
+        &self,
+        Row { line, fields, .. }: &Row,
+        number: u64,
+        Checks { drops_first, header_of }: Checks<'_>,
+    ) -> Option<BadLine> {
+        let names = || self.columns.iter().filter(|name| !name.is_empty());
+        let is_in_row =
+            |name: &String| fields.iter().any(|it| it.trim().eq_ignore_ascii_case(name));
+        let is_header = |mapping: &Mapping| {
+            fields[0].starts_with('\u{feff}')
+                || names().all(is_in_row)
+                || !has_number(fields) && mapping.has_required(fields)
+        };
+        let is_rule = |field: &String| field.chars().all(|it| "-:+| ".contains(it));
+        let reason = if number == 0 && fields.concat().contains("---") && fields.iter().all(is_rule)
+        {
+            "the table is drawn for display; save it as CSV".into()
+        } else if header_of.is_some_and(is_header) {
+            format!(
+                "another table or file seems to begin here; import each part by \
+                 itself, or say which line is the only header with --header-line {}",
+                if self.has_header { self.line } else { *line }
+            )
+        } else if drops_first && fields[0].trim().parse() != Ok(number) {
+            // pandas numbers rows from 0. Numbers from 1 could as well be those of customers.
+            format!(
+                "the first column has no name, and is no count of the rows from 0; pass \
+                 --header-line {} with --columns 'NAME{rest}' to store it, or with --columns \
+                 '{rest}' to skip it",
+                self.line,
+                rest = Vec::from_iter(
+                    self.columns.iter().map(|it| it.replace(',', " ").replace('\'', r"'\''"))
+                )
+                .join(",")
+            )
+        } else {
+            return None;
+        };
+        Some(Location::of_line(*line).problem(reason))
+    }
+}
