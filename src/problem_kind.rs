@@ -324,7 +324,8 @@ impl ProblemKind {
             Self::CertificateExpiring => {
                 "Run `quorate certs renew`, and copy the files to the node. In a consortium, use \
                  `quorate init-node --card CARD --again` and `quorate validator install` instead. \
-                 To replace the authority or a secret, run `quorate certs rotate`."
+                 To replace the authority or a secret, run `quorate certs rotate`. For a port, \
+                 get a new certificate from its issuer, and replace the file."
             }
             Self::HttpReloadFailed => {
                 "The previous certificates stay in use, and tokens may have ended. The node would \

@@ -37,6 +37,8 @@ pub(crate) struct Reports {
     failures: Mutex<BTreeMap<ProblemKind, String>>,
     /// The measurements of the schedule, and when it first reported.
     backups: Mutex<Option<(BackupMetrics, SystemTime)>>,
+    /// When each certificate of a port expires, and when its renewal is overdue.
+    port_certificates: Mutex<BTreeMap<&'static str, (SystemTime, SystemTime)>>,
     pub(crate) measurements: Sources,
     /// Why a background task has stopped the node.
     pub(crate) fault: OnceLock<String>,
@@ -65,6 +67,12 @@ impl Reports {
 
     pub(crate) fn backups(&self) -> Option<BackupMetrics> {
         lock(&self.backups).map(|(metrics, _)| metrics)
+    }
+
+    pub(crate) fn port_certificates(
+        &self,
+    ) -> MutexGuard<'_, BTreeMap<&'static str, (SystemTime, SystemTime)>> {
+        lock(&self.port_certificates)
     }
 
     fn overdue_backup(&self) -> Found {
@@ -141,7 +149,7 @@ impl Problems {
             self.unstarted.problem().map(|it| (ProblemKind::ServiceNotRunning, it)),
             self.administrators.problem(status, shards).map(|it| (ProblemKind::AccessOpen, it)),
             #[cfg(feature = "quic")]
-            network.as_ref().and_then(|network| certificate(&network.expiry)),
+            certificate(network.as_ref().map(|it| it.expiry), &self.reports),
             #[cfg(feature = "quic")]
             network.and_then(|network| Some((ProblemKind::NodeRunsTwice, network.duplicate?))),
             #[cfg(feature = "quic")]
@@ -163,15 +171,17 @@ impl Problems {
 }
 
 #[cfg(feature = "quic")]
-fn certificate(expiry: &quorate_transport_network::Expiry) -> Found {
-    let (now, both) = (
-        SystemTime::now(),
+fn certificate(expiry: Option<quorate_transport_network::Expiry>, reports: &Reports) -> Found {
+    let (now, ports) = (SystemTime::now(), reports.port_certificates().clone());
+    let of_transport = expiry.into_iter().flat_map(|it| {
         [
-            ("node", expiry.certificate, expiry.certificate_warning),
-            ("secret or of the authority", expiry.authority, expiry.authority_warning),
-        ],
-    );
-    let overdue = both.into_iter().filter(|(.., warning)| now >= *warning);
+            ("of the node".into(), it.certificate, it.certificate_warning),
+            ("of the secret or of the authority".into(), it.authority, it.authority_warning),
+        ]
+    });
+    let of_ports =
+        ports.into_iter().map(|(key, (end, warning))| (format!("in {key}"), end, warning));
+    let overdue = of_transport.chain(of_ports).filter(|(.., warning)| now >= *warning);
     let (owner, end, _) = overdue.min_by_key(|(_, end, _)| *end)?;
     let left = end.duration_since(now).unwrap_or_default();
     let when = match left.as_secs() / (24 * 60 * 60) {
@@ -180,7 +190,7 @@ fn certificate(expiry: &quorate_transport_network::Expiry) -> Found {
         0 => "expires within a day".into(),
         days => format!("expires within {} days", days + 1),
     };
-    let message = format!("the TLS certificate of the {owner} {when}");
+    let message = format!("the TLS certificate {owner} {when}");
     Some((ProblemKind::CertificateExpiring, message))
 }
 

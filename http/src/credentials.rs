@@ -51,6 +51,8 @@ pub(crate) struct Credentials {
     /// The TLS side of the server, and the identity that lists the trusted authorities.
     tls: watch::Sender<Option<(TlsAcceptor, Identity)>>,
     tokens: watch::Sender<Tokens>,
+    /// The certificate that expires first in each file that the port has loaded, by its key.
+    first_to_expire: watch::Sender<Vec<(&'static str, CertificateInfo)>>,
 }
 
 impl Credentials {
@@ -158,6 +160,12 @@ impl Credentials {
         let message = |failure| format!("the HTTP server cannot reload: {failure}");
         let failures = failures.iter().flatten().map(message);
         node.report_problem(ProblemKind::HttpReloadFailed, failures.reduce(|a, b| a + ". " + &b));
+        self.report_certificates(node);
+    }
+
+    fn report_certificates(&self, node: &AnyNode) {
+        let all = self.first_to_expire.borrow();
+        all.iter().for_each(|(key, info)| node.report_certificate(key, info));
     }
 
     fn reload_tokens(&self, http: &HttpConfig) -> Result<(), ServerError> {
@@ -189,6 +197,16 @@ impl Credentials {
         let files = own.or_else(|| if_set(&http.certificate_file).zip(if_set(&http.key_file)));
         let mut tls = node.https_config_with(files, foreign.clone(), self.etcd.tls_1_2)?;
         self.foreign.send_replace(foreign);
+        let key = if own.is_some() { "etcd.certificate_file" } else { "http.certificate_file" };
+        let authority = ("etcd.client_authority_file", if_set(&self.etcd.client_authority_file));
+        let loaded = [(key, files.map(|(certificate, _)| certificate)), authority].into_iter();
+        let first = loaded.filter_map(|(key, file)| {
+            Some((
+                key,
+                CertificateInfo::read(file?).ok()?.into_iter().min_by_key(|it| it.not_after)?,
+            ))
+        });
+        self.first_to_expire.send_replace(first.collect());
         let protocols = self.has_http2.then_some("h2").into_iter().chain(["http/1.1", "http/1.0"]);
         tls.alpn_protocols = protocols.map(Vec::from).collect();
         self.tls.send_replace(Some((Arc::new(tls).into(), node)));
@@ -224,6 +242,7 @@ impl Credentials {
             return Err(NodeError::Transport { kind: "none".into(), problem }.into());
         }
         self.take_identity()?;
+        node.into_iter().for_each(|node| self.report_certificates(node));
         let (credentials, node) = (Arc::clone(self), node.map(Arc::downgrade));
         Ok(async move {
             loop {

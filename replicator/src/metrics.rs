@@ -56,6 +56,8 @@ pub struct Metrics {
     pub peers: BTreeMap<NodeId, PeerMetrics>,
     /// `None` if the node has no schedule of backups.
     pub backups: Option<BackupMetrics>,
+    /// When the TLS certificates of the node's ports expire, by their names.
+    pub port_certificates: BTreeMap<&'static str, SystemTime>,
     /// When the node was opened. Only `Node::metrics` sets this.
     pub opened_at: Option<SystemTime>,
     /// The damage that the node has found in its data directory.

@@ -101,6 +101,14 @@ impl<S: ?Sized> Node<S> {
         self.shared.problems.unstarted.remove(key);
     }
 
+    /// Watches the expiry of a certificate that a port has loaded, in place of the earlier one of
+    /// that `key`, such as `http.certificate_file`. The status and the metrics then have it.
+    #[cfg(feature = "quic")]
+    pub fn report_certificate(&self, key: &'static str, info: &crate::tls::CertificateInfo) {
+        let times = (info.not_after, info.warning());
+        self.shared.problems.reports.port_certificates().insert(key, times);
+    }
+
     /// Records the outcome of a background task: why it failed, or `None` if it succeeded.
     ///
     /// The [status](Self::status) has the failure as a problem until the next report of this kind.

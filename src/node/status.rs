@@ -36,6 +36,8 @@ impl<S: ?Sized> Node<S> {
     pub fn metrics(&self) -> Metrics {
         let mut metrics = self.shared.backend.admin().metrics();
         metrics.backups = self.shared.problems.reports.backups();
+        let ports = self.shared.problems.reports.port_certificates().clone();
+        metrics.port_certificates = ports.into_iter().map(|(key, (end, _))| (key, end)).collect();
         metrics.opened_at = Some(self.shared.opened_at);
         metrics
     }

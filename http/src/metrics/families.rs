@@ -443,7 +443,9 @@ impl Scrape {
         to.gauges(
             "quorate_certificate_expiry_time_seconds",
             "When a TLS certificate expires.",
-            expiries.map(|(owner, at)| (label("certificate", owner), unix_seconds(at))),
+            expiries
+                .chain(self.observed.metrics.port_certificates.clone())
+                .map(|(owner, at)| (label("certificate", owner), unix_seconds(at))),
         )
     }
 

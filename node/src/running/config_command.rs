@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::nodes::open;
 use crate::running::startup;
 use crate::setup::founding::QUORUM;
-use crate::setup::tolerance;
+use crate::setup::{certs, tolerance};
 use crate::terminal::output::{print, print_as};
 
 pub(crate) fn run(
@@ -21,6 +21,11 @@ pub(crate) fn run(
     match command {
         ConfigCommand::Check => {
             startup::check(config, machine)?;
+            if !certs::check_ports(config) {
+                let message = "the node would start, but a port has a certificate that is not \
+                               valid now; replace it";
+                return Err(Failure { exit: Exit::Problems, message: message.into() });
+            }
             if config.driver.kind == QUORUM {
                 match builtin::genesis(config) {
                     Ok(genesis) => {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use quorate::builtin;
 use quorate::tls::{CertificateInfo, Subject};
+use quorate::{Config, HttpTls, builtin};
 use quorate_setup::files::lock;
 use serde_json::json;
 
@@ -167,15 +167,54 @@ fn check_in_use(directory: &Path, kind: &str) -> Result<(), Failure> {
 /// Returns the TLS certificate files that a command with these options would use.
 fn configured(global: &Global) -> Result<Vec<PathBuf>, Failure> {
     Ok(match TargetSpec::of(global)? {
-        TargetSpec::Local(config, _) if !config.cluster.secret_file.as_os_str().is_empty() => {
-            vec![config.cluster.secret_file]
-        }
         TargetSpec::Local(config, _) => {
             let network = builtin::network(&config).map_err(Failure::usage)?;
-            vec![network.certificate_file, network.authority_file]
+            let (ports, secret) = (of_ports(&config), &config.cluster.secret_file);
+            let own = if !secret.as_os_str().is_empty() {
+                vec![secret.clone()]
+            } else if config.cluster.has_secret() && !ports.is_empty() {
+                Vec::new()
+            } else {
+                vec![network.certificate_file, network.authority_file]
+            };
+            [own, ports].concat()
         }
         TargetSpec::Remote(client) => vec![client.certificate_file, client.authority_file],
     })
+}
+
+/// Returns the files with the certificates that the HTTP and etcd ports present or trust.
+fn of_ports(Config { http, etcd, .. }: &Config) -> Vec<PathBuf> {
+    let has_http = !http.listen.is_empty() && http.tls == HttpTls::On;
+    let has_etcd = !etcd.listen.is_empty() && etcd.tls == HttpTls::On;
+    let is_set = |file: &PathBuf| !file.as_os_str().is_empty();
+    let files = [
+        (has_http || has_etcd && !is_set(&etcd.certificate_file), &http.certificate_file),
+        (has_etcd, &etcd.certificate_file),
+        (has_etcd, &etcd.client_authority_file),
+    ];
+    files
+        .into_iter()
+        .filter(|(is_used, file)| *is_used && is_set(file))
+        .map(|it| it.1.clone())
+        .collect()
+}
+
+/// Warns about each certificate of a port that is overdue. Returns whether all are valid now.
+pub(crate) fn check_ports(config: &Config) -> bool {
+    let (now, mut are_valid) = (SystemTime::now(), true);
+    for file in of_ports(config) {
+        // Loading the port reports an unreadable file.
+        for info in CertificateInfo::read(&file).into_iter().flatten() {
+            let is_valid = (info.not_before..info.not_after).contains(&now);
+            if !is_valid || now >= info.warning() {
+                let (name, file) = (&info.common_name, file.display());
+                tracing::warn!("the TLS certificate {name} in {file}: {}", left(&info, now));
+            }
+            are_valid &= is_valid;
+        }
+    }
+    are_valid
 }
 
 fn as_json(file: &str, info: &CertificateInfo, now: SystemTime) -> serde_json::Value {
@@ -210,7 +249,11 @@ fn as_text(file: &str, info: &CertificateInfo, now: SystemTime) -> String {
 
 /// Describes the remaining validity of a TLS certificate.
 pub(crate) fn left(info: &CertificateInfo, now: SystemTime) -> String {
-    let renew = if info.needs_renewal(now) { RENEWAL } else { "" };
+    let renew = match info.needs_renewal(now) {
+        true if info.issuer.starts_with("quorate") || info.subject.is_some() => RENEWAL,
+        true => "; get a new one from its issuer",
+        false => "",
+    };
     let left = info.left(now);
     if info.not_before > now {
         let wait = info.not_before.duration_since(now).unwrap_or_default();

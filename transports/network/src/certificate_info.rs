@@ -51,6 +51,14 @@ impl CertificateInfo {
         self.left(now) < validity_period / 3
     }
 
+    /// Returns the time from which the renewal is overdue: the last quarter of the validity period,
+    /// but at most its last 30 days.
+    pub fn warning(&self) -> SystemTime {
+        const NOTICE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+        let validity_period = self.not_after.duration_since(self.not_before).unwrap_or_default();
+        self.not_after - NOTICE_MAX.min(validity_period / 4)
+    }
+
     /// Reads one certificate in DER format.
     ///
     /// # Errors

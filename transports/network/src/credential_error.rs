@@ -52,7 +52,7 @@ pub enum CredentialError {
     Subject(#[from] SubjectError),
     /// The certificate lacks an extended key usage that its role requires.
     #[error(
-        "the certificate of {subject} lacks the extended key usage {missing}; reissue it for a node"
+        "the certificate of {subject} lacks the extended key usage {missing}; reissue it with that"
     )]
     Usage {
         /// The name of the node or client.

@@ -53,7 +53,14 @@ fn open(path: &Path) -> Result<File, CredentialError> {
 fn read(path: &Path, file: &File) -> Result<String, CredentialError> {
     let mut text = String::new();
     let read = file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
-    let bytes = read.map_err(|error| CredentialError::in_file(path, error))?;
+    let bytes = read.map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => CredentialError::in_file(
+            path,
+            "the file is no PEM text in UTF-8; convert DER or PKCS #12 with `openssl x509 -inform \
+             der`, `openssl pkey -inform der` or `openssl pkcs12`",
+        ),
+        _ => CredentialError::in_file(path, error),
+    })?;
     if bytes as u64 > FILE_BYTES_MAX {
         let problem = format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes");
         return Err(CredentialError::in_file(path, problem));

@@ -12,6 +12,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::revocation::is_revoked_for_clients;
+use crate::verifier::is_authority_as_client;
 use crate::{CertificateInfo, CredentialError, Identity, Subject, certificate, files, pem};
 
 /// The authorities outside of the cluster that a port trusts.
@@ -19,6 +20,8 @@ use crate::{CertificateInfo, CredentialError, Identity, Subject, certificate, fi
 pub struct ForeignAuthorities {
     /// A verifier for each authority, with the id of the authority's key.
     pub(crate) verifiers: Vec<(String, Arc<dyn ClientCertVerifier>)>,
+    /// The certificate of each verifier, and whether it may vouch for others than itself.
+    listed: Vec<(CertificateDer<'static>, bool)>,
     /// The principal of each common name.
     principals: BTreeMap<String, String>,
 }
@@ -37,15 +40,24 @@ impl ForeignAuthorities {
             |error: &dyn std::fmt::Display| CredentialError::in_file(file, error.to_string());
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut verifiers = Vec::new();
-        for der in pem::certificates(&files::read_public(file)?).map_err(|it| unusable(&it))? {
+        let listed = pem::certificates(&files::read_public(file)?).map_err(|it| unusable(&it))?;
+        for der in listed.iter().cloned() {
             let (id, mut roots) =
                 (certificate::key_id(&der).map_err(|it| unusable(&it))?, RootCertStore::empty());
-            roots.add(der).map_err(|it| unusable(&it))?;
+            roots.add(der).map_err(|_| unusable(&"a certificate cannot serve as an authority"))?;
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
             verifiers.push((id, verifier.build().map_err(|it| unusable(&it))?));
         }
-        Ok(Self { verifiers, principals })
+        // Otherwise a self-signed client could issue a certificate for any other principal.
+        let may_issue = |der: &CertificateDer<'_>| {
+            let is_marked = certificate::parse(der).is_ok_and(|it| it.is_ca());
+            let is_client =
+                certificate::exact_common_name(der).is_some_and(|it| principals.contains_key(&it));
+            (is_marked || certificate::is_before_version_3(der)) && !is_client
+        };
+        let listed = listed.iter().map(|der| (der.clone(), may_issue(der))).collect();
+        Ok(Self { verifiers, listed, principals })
     }
 
     /// Verifies a client's certificate chain. Returns the client, if its common name is mapped, and
@@ -66,13 +78,24 @@ impl ForeignAuthorities {
         let is_unrevoked = !info.is_revoked(node.revoked())
             && others.iter().all(|der| certificate::key_id(der).is_ok_and(|id| is_allowed(&id)));
         let mut reason = None;
-        for (id, verifier) in &self.verifiers {
-            reason = Some(match verifier.verify_client_cert(first, others, UnixTime::now()) {
-                Ok(_) if is_unrevoked && is_allowed(id) => {
+        for ((id, verifier), (listed, may_issue)) in self.verifiers.iter().zip(&self.listed) {
+            // `openssl req -x509` marks a self-signed certificate as an authority.
+            let verified = match verifier.verify_client_cert(first, others, UnixTime::now()) {
+                Err(error) if is_authority_as_client(&error) && listed == first => Ok(()),
+                Ok(_) if !may_issue && listed != first => {
+                    let advice = "it is no authority, or its name is in etcd.client_names";
+                    reason =
+                        Some(format!("CN={} may not issue certificates: {advice}", info.issuer));
+                    continue;
+                }
+                verified => verified.map(drop),
+            };
+            reason = Some(match verified {
+                Ok(()) if is_unrevoked && is_allowed(id) && is_allowed(&info.key_id) => {
                     let left = info.not_after.duration_since(SystemTime::now()).ok()?;
                     return Some(Ok((info.subject, left)));
                 }
-                Ok(_) => format!("the certificate of CN={} is revoked", info.common_name),
+                Ok(()) => format!("the certificate of CN={} is revoked", info.common_name),
                 Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => continue,
                 Err(error) => node.verifier.explain(first, &error),
             });

@@ -75,8 +75,8 @@ impl Identity {
         let unusable = |problem: String| CredentialError::in_file(key_file, problem);
         let key = pem::key(files::read_secret(key_file)?.expose())
             .map_err(|error| unusable(format!("the key cannot be read: {error}")))?;
-        CertifiedKey::from_der(chain, key, &self.provider).map_err(|error| {
-            unusable(format!("the key does not match {}: {error}", certificate_file.display()))
+        pem::pair(chain, key, &self.provider).map_err(|problem| {
+            unusable(format!("cannot be used with {}: {problem}", certificate_file.display()))
         })
     }
 }

@@ -12,6 +12,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 
+use crate::CertificateInfo;
 use crate::authority::Issued;
 use crate::certificate::{self, Certified};
 use crate::pem::{self, certificates};
@@ -67,8 +68,7 @@ impl Identity {
         let key = pem::key(key_pem.expose())
             .map_err(|error| unusable(format!("its key cannot be read: {error}")))?;
         let source = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
-        let key = CertifiedKey::from_der(chain, key, &provider)
-            .map_err(|error| unusable(format!("the private key does not match: {error}")))?;
+        let key = pem::pair(chain, key, &provider).map_err(|problem| unusable(problem.into()))?;
         let of_authorities = authorities.iter().map(|der| end_and_warning(der));
         let of_authority = of_authorities.collect::<Result<Vec<_>, _>>()?.into_iter().max();
         let issuers = key.cert.iter().filter(|der| certificate::issues_nodes_of(der).is_some());
@@ -226,9 +226,7 @@ pub struct Expiry {
 }
 
 fn end_and_warning(der: &[u8]) -> Result<(SystemTime, SystemTime), CredentialError> {
-    const NOTICE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-    let (start, end) = certificate::validity(der)?;
-    Ok((end, end - NOTICE_MAX.min(end.duration_since(start).unwrap_or_default() / 4)))
+    CertificateInfo::from_der(der).map(|info| (info.not_after, info.warning()))
 }
 
 impl Expiry {

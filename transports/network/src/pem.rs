@@ -1,10 +1,14 @@
 //! Reads PEM text, and tolerates the damage of copy and paste. Errors never quote the text, because
 //! it may hold a key.
 
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{Error, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 
-use crate::CredentialError;
+use crate::{CredentialError, certificate};
 
 /// The maximum number of certificates per file. A file lists several authorities while one is being
 /// replaced.
@@ -31,7 +35,43 @@ pub(crate) fn tidy(text: &str, labels: &[&str]) -> String {
 }
 
 pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
-    PrivateKeyDer::from_pem_slice(tidy(text, &[]).as_bytes()).map_err(|error| describe(&error))
+    PrivateKeyDer::from_pem_slice(tidy(text, &[]).as_bytes()).map_err(|error| match error {
+        _ if text.contains("ENCRYPTED") => {
+            "it is encrypted with a passphrase; store it without one, with `openssl pkey`"
+        }
+        _ if text.contains("OPENSSH") => "it is a key for SSH; create one with `openssl genpkey`",
+        Error::NoItemsFound if text.contains("CERTIFICATE") || text.contains("PUBLIC KEY") => {
+            "the text has a certificate or a public key, and no private key"
+        }
+        error => describe(&error),
+    })
+}
+
+/// Pairs a key with its certificate, which is the first of `chain`.
+pub(crate) fn pair(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, &'static str> {
+    let key = provider.key_provider.load_private_key(key).map_err(|_| {
+        "the key is damaged, too short or of an unsupported kind; use RSA with 2,048 to 8,192 \
+         bits, ECDSA with P-256, P-384 or P-521, or Ed25519"
+    })?;
+    let matches = |der: &CertificateDer<'static>| {
+        CertifiedKey::new(vec![der.clone()], Arc::clone(&key)).keys_match()
+    };
+    Err(match matches(&chain[0]) {
+        Ok(()) => return Ok(CertifiedKey::new(chain, key)),
+        Err(_) if chain.iter().any(|der| matches(der).is_ok()) => {
+            "the key belongs to a later certificate of the chain; put that certificate first"
+        }
+        Err(rustls::Error::InconsistentKeys(_)) => "the private key does not match the certificate",
+        Err(_) if certificate::is_before_version_3(&chain[0]) => {
+            "the certificate is not of X.509 version 3; issue it again with an extension, such as \
+             subjectAltName"
+        }
+        Err(_) => "the certificate is malformed, or has a critical extension that is not supported",
+    })
 }
 
 /// Parses the certificates in PEM text. The result is never empty.

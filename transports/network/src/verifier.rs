@@ -71,9 +71,7 @@ impl Pinned {
     ) -> Result<Self, CredentialError> {
         let malformed = |problem| CredentialError::Malformed { problem };
         let mut roots = RootCertStore::empty();
-        roots
-            .add(der.clone())
-            .map_err(|error| malformed(format!("invalid CA certificate: {error}")))?;
+        roots.add(der.clone()).map_err(|_| malformed("it cannot serve as an authority".into()))?;
         let roots = Arc::new(roots);
         let dialling =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
@@ -270,7 +268,7 @@ impl PeerVerifier {
         let issuer =
             certificate::common_names(der).map_or_else(|| "?".into(), |(_, issuer)| issuer);
         let Error::InvalidCertificate(problem) = error else {
-            return format!("{whose} cannot be checked: {error}");
+            return format!("{whose} cannot be checked: {}", in_words(error));
         };
         match problem {
             CertificateError::UnknownIssuer => format!(
@@ -298,13 +296,23 @@ impl PeerVerifier {
                 format!("{whose} is not valid yet; compare the clocks of both machines")
             }
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                format!("{whose} has the wrong key usage ({problem}); reissue it for a node")
+                format!(
+                    "{whose} has the wrong key usage; reissue it with the extended key usage \
+                     clientAuth, and for a node also serverAuth"
+                )
             }
             _ if certificate::is_before_version_3(der) => format!(
                 "{whose} is not of X.509 version 3; issue it again with an extension, such as \
                  extendedKeyUsage=clientAuth"
             ),
-            other => format!("{whose} is refused: {other}"),
+            _ if is_authority_as_client(error) => format!(
+                "{whose} is that of an authority (CA:TRUE); reissue it without that, or for the \
+                 etcd port, list exactly this certificate in etcd.client_authority_file"
+            ),
+            CertificateError::Other(OtherError(cause)) => {
+                format!("{whose} is refused: {}", in_words(cause))
+            }
+            other => format!("{whose} is refused: {}", in_words(other)),
         }
     }
 
@@ -322,6 +330,23 @@ impl PeerVerifier {
     ) -> Result<(), Error> {
         chain.and_then(|_| self.check_subject(certificate, dialled)).map_err(|it| rejection(&it))
     }
+}
+
+/// Returns whether a certificate is valid by its dates, but is marked as an authority.
+pub(crate) fn is_authority_as_client(error: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) = error else {
+        return false;
+    };
+    cause.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
+}
+
+/// Spells the name of a cause as words. The libraries have only names for most of them.
+fn in_words(cause: &dyn fmt::Debug) -> String {
+    let name = format!("{cause:?}");
+    let letters = name.chars().take_while(char::is_ascii_alphanumeric);
+    let spaced =
+        letters.flat_map(|it| it.is_ascii_uppercase().then_some(' ').into_iter().chain([it]));
+    spaced.collect::<String>().trim().trim_end_matches(" Context").to_lowercase()
 }
 
 pub(crate) fn rejection(reason: &str) -> Error {
