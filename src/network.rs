@@ -1,7 +1,9 @@
 //! Opens a network transport from a configuration.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -45,13 +47,22 @@ impl<P: Named> TransportKind for Over<P> {
 
     async fn open(
         &self,
-        config: NetworkConfig,
+        mut config: NetworkConfig,
         node: NodeId,
         members: Vec<NodeId>,
     ) -> Result<Arc<dyn Transport>, String> {
         check_addresses(P::NAME, &config, node, &members)?;
+        let peers = config.peers.values().cloned().collect();
+        fit_listen_address(&mut config.listen, &peers).await;
         let transport = NetworkTransport::<P>::open(node, incarnation(), config);
         Ok(Arc::new(transport.map_err(|error| error.to_string())?))
+    }
+}
+
+/// Listens on IPv6, too, if all addresses of IPv4 might not reach one of `others`.
+pub(crate) async fn fit_listen_address(listen: &mut SocketAddr, others: &BTreeSet<String>) {
+    if listen.ip() == Ipv4Addr::UNSPECIFIED && quorate_transport_network::need_ipv6(others).await {
+        listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
     }
 }
 

@@ -105,7 +105,7 @@ spec:
               valueFrom:
                 fieldRef: { fieldPath: metadata.namespace }
             - name: QUORATE_HTTP_LISTEN
-              value: 0.0.0.0:7480
+              value: "[::]:7480"
           # The credentials of S3, and other variables.
           envFrom:
             - secretRef: { name: quorate-env, optional: true }

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 
 use quorate::{Config, HttpConfig, HttpTls, Node};
@@ -159,7 +159,16 @@ impl Listener {
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    // `[::]` stands for all addresses, also on a system without IPv6.
+    let is_all = address.ip() == Ipv6Addr::UNSPECIFIED;
+    let socket = match socket {
+        Err(_) if is_all => return bind((Ipv4Addr::UNSPECIFIED, address.port()).into()),
+        socket => socket?,
+    };
+    if is_all {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
     // A restarted node must not wait for the connections of its previous process to time out.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

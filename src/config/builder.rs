@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -247,10 +248,8 @@ impl Setting {
                 Value::Boolean(value.parse().map_err(|_| refuse("must be true or false".into()))?)
             }
             Value::Array(_) => {
-                let list =
-                    |table: toml::Table| table.get("list").filter(|it| it.is_array()).cloned();
-                let read = format!("list = {value}").parse().ok().and_then(list);
-                read.ok_or_else(|| refuse("must be a list, as in [1, 2]".into()))?
+                let problem = r#"must be a list, as in a,b or ["a", "b"]"#;
+                list(&value, key == "node.founders").ok_or_else(|| refuse(problem.into()))?
             }
             _ => Value::String(value.clone()),
         };
@@ -263,4 +262,23 @@ impl Setting {
         changed.origins.insert(key, origin);
         Ok(changed)
     }
+}
+
+/// Reads a list in TOML, or its entries between commas.
+fn list(text: &str, has_numbers: bool) -> Option<Value> {
+    let table = format!("list = {text}").parse::<toml::Table>().ok();
+    if let Some(list @ Value::Array(_)) = table.and_then(|mut it| it.remove("list")) {
+        return Some(list);
+    }
+    // Only an IPv6 address begins with a bracket. Anything else is a broken list in TOML.
+    let bracketed = text.trim().strip_prefix('[').map(|rest| rest.split(']').next());
+    if text.contains('"') || bracketed.flatten().is_some_and(|it| it.parse::<Ipv6Addr>().is_err()) {
+        return None;
+    }
+    let entry = |text: &str| match has_numbers {
+        true => text.parse().ok().map(Value::Integer),
+        false => Some(text.into()),
+    };
+    let entries = text.split(',').map(str::trim).filter(|it| !it.is_empty());
+    entries.map(entry).collect::<Option<_>>().map(Value::Array)
 }

@@ -9,7 +9,6 @@ use quorate_driver_raft::forming::{Introduction, RequestedRole};
 use quorate_replicator::{NodeId, Transport, host_port, join_unordered};
 use quorate_transport_network::{
     ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, Secret, Validity,
-    need_ipv6,
 };
 use quorate_transport_quic::QuicTransport;
 use quorate_transport_tcp::TcpTransport;
@@ -93,10 +92,9 @@ impl Settings {
 
     /// Listens on IPv6, too, if the default address might not reach a seed.
     pub(super) async fn fit_listen_address(&mut self) {
-        let (seeds, listen) = (self.seeds(), &mut self.network.listen);
-        if self.cluster.listen.is_empty() && listen.ip().is_unspecified() && need_ipv6(&seeds).await
-        {
-            listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        if self.cluster.listen.is_empty() {
+            let seeds = self.seeds();
+            network::fit_listen_address(&mut self.network.listen, &seeds).await;
         }
     }
 

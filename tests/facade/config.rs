@@ -143,8 +143,8 @@ fn a_list_in_the_environment_is_written_as_in_the_file() {
 fn a_mistake_in_the_environment_names_the_variable() {
     let cases = [
         (
-            ("QUORATE_NODE_FOUNDERS", "1, 2"),
-            "node.founders = 1, 2 (environment QUORATE_NODE_FOUNDERS) must be a list, as in [1, 2]",
+            ("QUORATE_NODE_FOUNDERS", "1, n2"),
+            "node.founders = 1, n2 (environment QUORATE_NODE_FOUNDERS) must be a list, as in a,b",
         ),
         (
             ("QUORATE_NODE_ID", "seven"),
@@ -204,6 +204,23 @@ fn variable_names_the_file_unless_the_program_names_one() {
     std::fs::write(&file, "node.id = 3\nlog.spares = 4").unwrap();
     let config = builder(&file).build().unwrap();
     assert_eq!((config.node.id, config.log.spares), (3, 1));
+}
+
+#[cfg(all(feature = "quic", feature = "raft"))]
+#[test]
+fn list_in_a_variable_has_commas_or_is_toml() {
+    let join = |text| {
+        let variables = [("QUORATE_CLUSTER_JOIN", text), ("QUORATE_SECRET", "text")];
+        environment(&variables).map(|config| config.cluster.join).map_err(|it| it.to_string())
+    };
+    for text in ["[::1]:1,db1:1", " [::1]:1 , db1:1, ", r#"["[::1]:1", "db1:1"]"#] {
+        assert_eq!(join(text).unwrap(), ["[::1]:1", "db1:1"], "{text}");
+    }
+    assert_eq!(join(""), Ok(Vec::new()));
+    for text in ["[db1:1, db2:1]", "\"db1:1\""] {
+        assert!(join(text).unwrap_err().contains("must be a list"), "{text}");
+    }
+    assert_eq!(environment(&[("QUORATE_NODE_FOUNDERS", "7, 8")]).unwrap().node.founders, [7, 8]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use quorate::Config;
@@ -66,11 +67,10 @@ impl Services {
             section(&mut table, "cluster").remove("admin");
             cluster.admin.clone_from(admin);
         }
-        let all = if cluster.nodes.values().any(|it| it.host().starts_with('[')) {
-            "[::]"
-        } else {
-            "0.0.0.0"
-        };
+        // A name may have only an IPv6 address.
+        let is_ipv4 = |host: &str| host == "localhost" || host.parse::<Ipv4Addr>().is_ok();
+        let all =
+            if cluster.nodes.values().all(|it| is_ipv4(it.host())) { "0.0.0.0" } else { "[::]" };
         if arguments.http.or(arguments.etcd).is_some() {
             files
                 .entry(TOKENS_FILE.into())
