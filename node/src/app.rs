@@ -258,14 +258,22 @@ impl<S: 'static> App<S> {
         program::set_name(name);
         plug_ins.install();
         let definition = definition::complete(own.version(versions(name, version)), &machine);
-        let matches =
-            definition.clone().try_get_matches().unwrap_or_else(|error| {
-                match without_keys(&error.to_string()) {
-                    text if text == error.to_string() => error.exit(),
+        let is_own = |command: &str| handlers.iter().any(|it| (it.has_command)(command));
+        let matches = match definition.clone().try_get_matches() {
+            Ok(matches) => matches,
+            Err(error) if !error.use_stderr() => error.exit(),
+            Err(error) => {
+                // Nothing is left to do if standard error is closed.
+                let _ = match without_keys(&error.to_string()) {
+                    text if text == error.to_string() => error.print(),
                     text => clap::Error::raw(error.kind(), text.replacen("error: ", "", 1) + "\n")
-                        .exit(),
-                }
-            });
+                        .print(),
+                };
+                let partial = definition.ignore_errors(true).try_get_matches();
+                return Exit::Usage.code(partial.is_ok_and(|it| runs_child(&it, is_own)));
+            }
+        };
+        let runs_child = runs_child(&matches, is_own);
         let command = matches.subcommand_name().expect("clap requires a command");
         let select = |global, takes| select(Global { machine, ..global }, &matches, takes);
         let exit = match handlers.into_iter().find(|it| (it.has_command)(command)) {
@@ -280,7 +288,7 @@ impl<S: 'static> App<S> {
                 })
             }
         };
-        exit.unwrap_or_else(|failure| dispatch::report(&failure))
+        exit.unwrap_or_else(|failure| dispatch::report(&failure)).code(runs_child)
     }
 }
 
@@ -300,6 +308,15 @@ fn versions(name: &str, version: Option<&str>) -> &'static str {
         None => format!("(quorate {ours}, {protocols})"),
     }
     .leak()
+}
+
+/// Returns whether a command line, which may be invalid, asks a stock command to run a child.
+fn runs_child(matches: &ArgMatches, is_own: impl Fn(&str) -> bool) -> bool {
+    match matches.subcommand().filter(|(command, _)| !is_own(command)) {
+        Some(("lock" | "lease", rest)) => rest.subcommand_name() == Some("run"),
+        Some(("elect", rest)) => rest.get_one("observe") != Some(&true),
+        _ => false,
+    }
 }
 
 fn parse<T: FromArgMatches>(matches: &ArgMatches) -> T {

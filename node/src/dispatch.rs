@@ -1,6 +1,6 @@
 //! Prepares the process for a command, and selects the code of a stock command.
 
-use std::process::ExitCode;
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -30,6 +30,10 @@ use crate::terminal::progress::Progress;
 use crate::terminal::{output, stderr};
 use crate::{events, program};
 
+/// How long a command of the application has after SIGTERM as the first process of a container. It
+/// may have a handler of its own, and Docker kills after ten seconds.
+const OWN_COMMAND_GRACE: Duration = Duration::from_secs(8);
+
 /// Raises the open file limit to its maximum. Each group keeps a checkpoint open, and the default
 /// limit is often 1,024.
 fn raise_open_file_limit() {
@@ -44,7 +48,7 @@ pub(crate) fn in_process(
     global: &Global,
     stock: Option<&Command>,
     run: impl FnOnce() -> Result<Exit, Failure>,
-) -> ExitCode {
+) -> Exit {
     // The command of `lock run` would inherit the limit, which breaks users of `select`.
     let runs_command =
         matches!(stock, Some(Command::Lock(_) | Command::Lease(_) | Command::Elect(_)));
@@ -65,21 +69,21 @@ pub(crate) fn in_process(
     let subscriber = subscriber.with(exporter.as_ref().map(crate::process::otlp::Exporter::layer));
     // The application may have its own subscriber.
     let _ = subscriber.try_init();
-    let code =
-        match signals::survive_file_size_limit().map_err(Failure::service).and_then(|()| run()) {
-            Ok(exit) => exit.into(),
-            Err(failure) => report(&failure),
-        };
+    let delay = if stock.is_some() { Duration::ZERO } else { OWN_COMMAND_GRACE };
+    let prepared =
+        signals::survive_file_size_limit().and_then(|()| signals::end_as_first_process(delay));
+    let ran = prepared.map_err(Failure::service).and_then(|()| run());
+    let exit = ran.unwrap_or_else(|failure| report(&failure));
     stderr::flush();
-    code
+    exit
 }
 
 /// Prints the message of a failure, and returns its exit code.
-pub(crate) fn report(failure: &Failure) -> ExitCode {
+pub(crate) fn report(failure: &Failure) -> Exit {
     if failure.exit != Exit::Done {
         stderr::eprint_line(&format!("{}: {}\n", program::name(), failure.message));
     }
-    failure.exit.into()
+    failure.exit
 }
 
 /// Shows the progress of a command that can take long.

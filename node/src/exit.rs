@@ -13,18 +13,22 @@ use quorate_setup::SetupError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// Success.
-    Done = 0,
+    Done,
     /// The command completed and found a problem: a bad line, a rejected frame, a missing key, a
     /// failed condition.
-    Problems = 1,
+    Problems,
     /// The command line, the configuration or an input file is wrong; nothing was done.
-    Usage = 2,
+    Usage,
     /// The data directory cannot be used: damaged, foreign, locked, not writable.
-    Data = 3,
+    Data,
     /// The node refused or stopped: overloaded, out of disk space, no decision in time.
-    Service = 4,
+    Service,
     /// The access rules do not give the client a right that the command needs.
-    Denied = 5,
+    Denied,
+    /// A lock, lease or leadership was not acquired, or was lost.
+    NotHeld,
+    /// The child of the command has ended with this code, or could not start.
+    Child(u8),
 }
 
 /// The exit codes as `--help` lists them.
@@ -37,13 +41,25 @@ Exit codes:
   4  the node refused or stopped: out of space, overloaded, no decision in time
   5  access was denied: the client's principal lacks a right
 
+`lock run`, `lease run` and `elect` exit with the code of their command instead.
 Data goes to standard output; progress, warnings and errors go to standard error.
 Environment variables override the configuration file: QUORATE_NODE_DATA_DIR sets [node] \
 data_dir. Driver and transport tables, such as [driver.raft], can be set only in the file.";
 
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+impl Exit {
+    /// A command that `runs_child` leaves the low codes to its child, as `timeout` does.
+    pub(crate) fn code(self, runs_child: bool) -> ExitCode {
+        ExitCode::from(match self {
+            Self::Done => 0,
+            Self::Child(code) => code,
+            Self::NotHeld if runs_child => 124,
+            _ if runs_child => 125,
+            Self::Problems => 1,
+            Self::Usage => 2,
+            Self::Data => 3,
+            Self::Service | Self::NotHeld => 4,
+            Self::Denied => 5,
+        })
     }
 }
 
@@ -83,6 +99,14 @@ impl Failure {
                 Self::service(format!("{error}; read the state before you repeat the command"))
             }
             Some(_) => Self::service(error),
+        }
+    }
+
+    /// Reports that a lock, lease or leadership was not acquired, or was lost.
+    pub(crate) fn not_held(message: impl fmt::Display) -> Self {
+        match Self::service(message) {
+            Self { exit: Exit::Service, message } => Self { exit: Exit::NotHeld, message },
+            denied => denied,
         }
     }
 

@@ -60,6 +60,8 @@ impl<'a> Job<'a> {
         let watchdog = Watchdog::start(grace, is_group);
         // After the start of the watchdog, which would otherwise count as part of the command.
         let adoption = Adoption::begin();
+        #[cfg(target_os = "linux")]
+        restore_huge_pages();
         let child = command.kill_on_drop(true).spawn()?;
         let id = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         let id = id.expect("the child has not been reaped");
@@ -138,5 +140,17 @@ impl<'a> Job<'a> {
         // The next holder may already run, so there is no time for an orderly exit.
         self.processes.signal(if hold.is_lost() { Signal::KILL } else { Signal::CONT });
         Ok(())
+    }
+}
+
+/// Gives the command the huge pages that the caller has. The allocator turns them off for this
+/// process before `main`, and children inherit that.
+#[cfg(target_os = "linux")]
+fn restore_huge_pages() {
+    let caller = Pid::as_raw(rustix::process::getppid());
+    let status = std::fs::read_to_string(format!("/proc/{caller}/status")).unwrap_or_default();
+    if status.contains("THP_enabled:\t1") {
+        // The command also works without them.
+        let _ = rustix::thread::disable_transparent_huge_pages(false);
     }
 }

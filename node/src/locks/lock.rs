@@ -76,11 +76,11 @@ async fn acquire(
             None => locks.acquire(shard, name, options).await,
         }
     };
-    match within.unless_majority_lost(target, wait, work).await.map_err(Failure::service)? {
+    match within.unless_majority_lost(target, wait, work).await.map_err(Failure::not_held)? {
         Ok(guard) => Ok(guard),
         Err(LockError::Held { by, left }) => {
             let by = describe(locks, shard, name, by).await;
-            Err(Failure::service(format!(
+            Err(Failure::not_held(format!(
                 "lock is held by {by}, for another {left:?} unless renewed; wait longer with --wait"
             )))
         }

@@ -13,7 +13,10 @@ Examples:
 
 The command gets FENCING_TOKEN, a number that increases with each holder. A protected resource \
 should refuse tokens below the highest that it has seen. If the lock is lost, for example because \
-the cluster is unreachable, the command gets SIGTERM and then SIGKILL.";
+the cluster is unreachable, the command gets SIGTERM and then SIGKILL.
+
+`lock run` exits with the code of the command, or with 124 if the lock was not acquired or was \
+lost, 125 after another failure, and 126 or 127 if the command cannot start.";
 
 pub(crate) const LEASE_HELP: &str = "\
 Example:

@@ -1,13 +1,15 @@
 //! The part that `lock`, `lease` and `elect` share: waiting for a lock, and running a command under
 //! it.
 
+use std::io;
+use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use quorate::kv::{KvError, KvReadError, ReadOptions};
 use quorate::lock::{Lease, LockError, LockOptions, Locks};
-use quorate::{Kv, SessionError};
+use quorate::{ErrorKind, Kv, SessionError};
 use rustix::system::uname;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -78,7 +80,7 @@ impl LockClient<'_> {
         write: impl Future<Output = Result<T, LockError>>,
     ) -> Result<T, Failure> {
         let result = self.within.unless_majority_lost(self.target, Duration::ZERO, write).await;
-        result.map_err(Failure::service)?.map_err(|error| failure(self.target.kv(), error))
+        result.map_err(Failure::not_held)?.map_err(|error| failure(self.target.kv(), error))
     }
 
     /// Runs `work` with the options of a claim and its lease, which is kept alive meanwhile.
@@ -152,13 +154,14 @@ impl LockClient<'_> {
 pub(crate) fn failure(kv: &Kv, error: LockError) -> Failure {
     match error {
         LockError::Unanswered(Some(cause)) => {
-            Failure::service(format!("the outcome is unknown: {cause}; {}", status_hint(kv)))
+            Failure::not_held(format!("the outcome is unknown: {cause}; {}", status_hint(kv)))
         }
         LockError::Unanswered(None)
         | LockError::Kv(KvError::Session(SessionError::Unknown { .. })) => {
-            Failure::service(format!("not decided in time: {}; then try again", status_hint(kv)))
+            Failure::not_held(format!("not decided in time: {}; then try again", status_hint(kv)))
         }
-        error => Failure::service(error),
+        error if error.kind() == ErrorKind::Invalid => Failure::service(error),
+        error => Failure::not_held(error),
     }
 }
 
@@ -181,8 +184,10 @@ async fn run_command(
     process.args(&command[1..]).env(variable, value.to_string());
     // This much of the time to live remains before the next holder may start.
     let grace = (ttl / 5).min(GRACE_MAX);
-    let job = Job::start(&mut process, grace, signals)
-        .map_err(|error| Failure::usage(format!("cannot run {}: {error}", command[0])))?;
+    let job = Job::start(&mut process, grace, signals).map_err(|error| Failure {
+        exit: Exit::Child(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }),
+        message: format!("cannot run {}: {error}", command[0]),
+    })?;
     job.supervise(hold).await.map_err(Failure::service)
 }
 
@@ -194,13 +199,15 @@ fn outcome(
     held: Result<bool, String>,
 ) -> Result<Exit, Failure> {
     match held {
-        Ok(true) if status.success() => Ok(Exit::Done),
-        Ok(true) => Err(Failure { exit: Exit::Problems, message: format!("{program}: {status}") }),
-        Ok(false) => Err(Failure::service(format!(
+        Ok(true) => {
+            let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
+            Ok(Exit::Child(code as u8))
+        }
+        Ok(false) => Err(Failure::not_held(format!(
             "the {noun} was lost before {program} exited ({status}); another holder may have run \
              at the same time"
         ))),
-        Err(error) => Err(Failure::service(format!(
+        Err(error) => Err(Failure::not_held(format!(
             "{program} exited ({status}), but it is unknown whether the {noun} was held until \
              then: {error}"
         ))),
@@ -219,7 +226,7 @@ mod tests {
         let cause = ProposeError::StorageFull;
         let Failure { exit, message } =
             failure(node.kv(), LockError::Unanswered(Some(cause.clone())));
-        assert_eq!(exit, Exit::Service);
+        assert_eq!(exit, Exit::NotHeld);
         assert!(message.contains(&cause.to_string()), "{message}");
         node.close().await.unwrap();
     }

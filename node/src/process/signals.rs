@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use std::{fs, io, process};
@@ -40,6 +41,42 @@ const TERMINATING: &[Signal] = &[
     Signal::STKFLT,
 ];
 
+/// The signals that end any command.
+const STOPPING: [Signal; 2] = [Signal::TERM, Signal::INT];
+
+/// Whether the command handles each of them by itself.
+static IS_HANDLED: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
+
+/// Lets the command handle a signal, which then has no other effect.
+pub(crate) fn signal(kind: SignalKind) -> io::Result<unix::Signal> {
+    let stream = unix::signal(kind)?;
+    if let Some(at) = STOPPING.iter().position(|it| it.as_raw() == kind.as_raw_value()) {
+        IS_HANDLED[at].store(true, Ordering::Relaxed);
+    }
+    Ok(stream)
+}
+
+/// Makes SIGTERM and ^C end the first process of a container after `delay`, unless the command
+/// handles them. The kernel would discard them.
+pub(crate) fn end_as_first_process(delay: Duration) -> io::Result<()> {
+    if !getpid().is_init() {
+        return Ok(());
+    }
+    let numbers = STOPPING.map(Signal::as_raw);
+    let heeded = STOPPING.into_iter().filter(|it| !is_ignored(*it)).map(Signal::as_raw);
+    let mut signals = signal_hook::iterator::Signals::new(heeded)?;
+    let wait = move || {
+        for number in signals.forever() {
+            let mut handled = numbers.iter().zip(&IS_HANDLED);
+            if !handled.any(|(own, it)| *own == number && it.load(Ordering::Relaxed)) {
+                std::thread::sleep(delay);
+                Caught(number).terminate();
+            }
+        }
+    };
+    std::thread::Builder::new().name("quorate-signals".into()).spawn(wait).map(drop)
+}
+
 /// A set of caught signals. They never regain their default effect, even after this is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Signals(BTreeMap<i32, unix::Signal>);
@@ -64,7 +101,7 @@ impl Signals {
     /// Catches a signal, even an ignored one.
     pub(crate) fn catch(&mut self, number: i32) -> io::Result<()> {
         // An existing stream stays, as it may have a signal pending.
-        self.0.entry(number).or_insert(unix::signal(SignalKind::from_raw(number))?);
+        self.0.entry(number).or_insert(signal(SignalKind::from_raw(number))?);
         Ok(())
     }
 

@@ -22,7 +22,7 @@ use quorate_setup::files::{CLIENT_FILE, NODE_FILE};
 use quorate_setup::{Address, Cluster};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -30,6 +30,7 @@ use crate::cli::{DevArgs, Global};
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
+use crate::process::signals::signal;
 use crate::program;
 use crate::setup::cluster::{self, creation};
 use crate::setup::founding;

@@ -8,13 +8,14 @@ use quorate::tls::{CertificateInfo, Subject};
 use quorate::{ClientConfig, Config};
 #[cfg(feature = "etcd")]
 use quorate_etcd_gateway::Gateway;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::open::Opened;
 use crate::nodes::target::{self, TargetSpec};
+use crate::process::signals::signal;
 use crate::running::etcd_args::EtcdGatewayArgs;
 use crate::running::http::Server;
 use crate::terminal::stderr::eprint_dated;
@@ -62,8 +63,12 @@ pub(crate) async fn run(global: &Global, arguments: &EtcdGatewayArgs) -> Result<
     let served = async {
         let server = Gateway::serve_client(&config, &settings, &client).map_err(Failure::usage)?;
         eprint_dated(&format!("has the etcd API at {}\n", server.url()));
+        let mut hours = tokio::time::interval(std::time::Duration::from_hours(1));
         loop {
             tokio::select! {
+                _ = hours.tick() => {
+                    crate::setup::certs::check_ports(&config);
+                }
                 _ = terminate.recv() => break,
                 _ = interrupt.recv() => break,
                 _ = reload.recv() => match server.reload() {

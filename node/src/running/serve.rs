@@ -23,12 +23,13 @@ use quorate::{
     builtin,
 };
 use quorate_backup::Schedule;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind};
 use tokio::sync::oneshot;
 
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::open::{self, AnyNode, Opened};
+use crate::process::signals::signal;
 use crate::running::serve_args::ServeArgs;
 use crate::running::{etcd, http, startup, supervisor};
 use crate::setup::certs;

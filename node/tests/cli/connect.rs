@@ -189,8 +189,9 @@ fn lost_majority_is_explained_and_local_reads_still_work() {
     ];
     side_by_side(cases, |(arguments, advice, of_the_library)| {
         let ended = cluster.run(arguments);
-        refused(&ended, 4, "2 of 3 voters are needed");
-        refused(&ended, 4, advice);
+        let code = if arguments[0] == "lock" { 124 } else { 4 };
+        refused(&ended, code, "2 of 3 voters are needed");
+        refused(&ended, code, advice);
         assert!(!ended.err.contains(of_the_library), "{arguments:?}: {}", ended.err);
     });
     assert_eq!(cluster.ok(&["kv", "get", "acme/cfg", "colour", "--local"]).out, "green");

@@ -91,7 +91,7 @@ fn lock_needs_a_named_target_even_beside_a_default_directory() {
     let place = TestDir::new();
     ok(&place, "kv put a/b k v");
     for line in ["lock run a/b job -- true", "lease run a/b -- true", "elect a/b job -- true"] {
-        refused(&run(&place, &[], line), 2, &["--connect", "--data-dir"]);
+        refused(&run(&place, &[], line), 125, &["--connect", "--data-dir"]);
         ok(&place, &format!("--data-dir quorate-data {line}"));
     }
 }

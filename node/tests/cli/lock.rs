@@ -21,9 +21,9 @@ fn tokens_increase_and_exit_status_is_reported() {
     let second = place.run(&under_lock(&[], "echo $FENCING_TOKEN"));
     assert!(token(&first) < token(&second), "{}{}", first.out, second.out);
     let failed = place.run(&under_lock(&[], "exit 7"));
-    assert_eq!((failed.code, failed.err.as_str()), (1, "quorate: sh: exit status: 7\n"));
+    assert_eq!((failed.code, failed.err.as_str()), (7, ""));
     let missing = place.run(&["lock", "run", "acme/jobs", "nightly", "--", "./is-not-there"]);
-    assert_eq!(missing.code, 2, "{}", missing.err);
+    assert_eq!(missing.code, 127, "{}", missing.err);
     assert!(missing.err.contains("cannot run ./is-not-there"), "{}", missing.err);
     assert_eq!(place.run(&["lock", "show", "acme/jobs"]).out, "", "all locks were released");
 }
@@ -33,17 +33,14 @@ fn signals_reach_all_children_and_none_outlives_the_lock() {
     let loops = "while :; do sleep 0.1; done";
     let ignores_hup = format!("sh -c 'trap \"\" HUP; echo runs >&2; {loops}' & wait");
     let traps_int = format!("trap 'exit 3' INT; echo runs >&2; {loops}");
-    for (script, signal, status) in
-        [(ignores_hup, Signal::HUP, "signal: 1"), (traps_int, Signal::INT, "status: 3")]
-    {
+    for (script, signal, status) in [(ignores_hup, Signal::HUP, 129), (traps_int, Signal::INT, 3)] {
         let place = TestDir::new();
         let mut holder = Process::spawn(place.command(under_lock(&["--ttl", "10s"], &script)));
         holder.wait_for("runs");
         holder.signal(signal);
         // A surviving child would keep standard error open.
         let (code, log) = holder.end();
-        assert_eq!(code, 1, "{log}");
-        assert!(log.contains(status), "{log}");
+        assert_eq!(code, status, "{log}");
     }
 }
 
@@ -59,7 +56,7 @@ fn service_in_a_shell_keeps_the_lock_for_its_shutdown_until_a_second_signal() {
         holder.signal(Signal::TERM);
     }
     let (code, log) = holder.end();
-    assert!(code == 1 && log.contains("signal: 15"), "{log}");
+    assert_eq!(code, 143, "{log}");
 }
 
 #[test]
@@ -69,7 +66,7 @@ fn hangup_ends_the_command_except_under_nohup() {
         return;
     }
     let script = "trap 'exit 3' HUP; echo runs >&2; while :; do sleep 0.1; done";
-    for (is_nohup, status) in [(false, "status: 3"), (true, "signal: 15")] {
+    for (is_nohup, status) in [(false, 3), (true, 143)] {
         let place = TestDir::new();
         let command = place.command(under_lock(&[], script));
         let mut holder = Process::spawn(match is_nohup {
@@ -81,8 +78,8 @@ fn hangup_ends_the_command_except_under_nohup() {
         if is_nohup {
             holder.signal(Signal::TERM);
         }
-        let (_, log) = holder.end();
-        assert!(log.contains(status), "{log}");
+        let (code, log) = holder.end();
+        assert_eq!(code, status, "{log}");
     }
 }
 
@@ -110,7 +107,7 @@ fn lock_is_held_until_signalled_children_exit() {
     holder.signal(Signal::TERM);
     holder.wait_for("nightly\t");
     let (code, log) = holder.end();
-    assert_eq!(code, 1, "{log}");
+    assert_eq!(code, 143, "{log}");
     assert_eq!(cluster.ok(&["lock", "show", "acme/jobs"]).out, "");
 }
 
@@ -124,7 +121,7 @@ fn one_command_of_a_cluster_runs_at_a_time_and_ends_when_the_lock_is_lost() {
     let mut holder = Process::spawn(cluster.command(&under_lock(&["--ttl", "20s"], script)));
     holder.wait_for("holds");
     let refused = cluster.run(&under_lock(&["--wait", "0s"], "echo runs too"));
-    assert_eq!((refused.code, refused.out.as_str()), (4, ""), "{}", refused.err);
+    assert_eq!((refused.code, refused.out.as_str()), (124, ""), "{}", refused.err);
     let says = format!("process {} on {}: sh", holder.id(), uname().nodename().to_string_lossy());
     assert!(refused.err.contains(&format!("lock is held by {says}, for")), "{}", refused.err);
     assert!(cluster.ok(&["lock", "show", "acme/jobs"]).out.starts_with("nightly\t"));
@@ -133,7 +130,7 @@ fn one_command_of_a_cluster_runs_at_a_time_and_ends_when_the_lock_is_lost() {
     holder.wait_for("is told");
     nodes[0].signal(Signal::CONT);
     let (code, log) = holder.end();
-    assert_eq!(code, 4, "{log}");
+    assert_eq!(code, 124, "{log}");
 }
 
 #[test]
@@ -151,5 +148,5 @@ fn an_operator_releases_a_lock_by_its_token() {
     assert!(refused.err.contains("nightly is not held with token"), "{}", refused.err);
     assert_eq!(release(token).code, 0);
     let (code, log) = holder.end();
-    assert_eq!(code, 4, "{log}");
+    assert_eq!(code, 124, "{log}");
 }

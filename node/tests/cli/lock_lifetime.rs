@@ -81,5 +81,5 @@ fn killed_leader_resumes_and_then_resigns_to_the_next_candidate() {
     assert_eq!(observed(), format!("{first}\tat-ann\tann\n{second}\tat-bob\tbob\n"));
     assert!(second > first);
     bob.signal(Signal::TERM);
-    assert_eq!((ann.end().0, bob.end().0), (1, 1));
+    assert_eq!((ann.end().0, bob.end().0), (143, 143));
 }

@@ -77,7 +77,7 @@ fn blocked_standard_error_does_not_delay_the_kill() {
         nodes[0].signal(Signal::CONT);
         let log = std::io::read_to_string(&mut reader).unwrap();
         assert!(log.contains("the lock is lost; terminating the command"), "{log}");
-        assert_eq!(holder.0.wait().unwrap().code(), Some(4), "{log}");
+        assert_eq!(holder.0.wait().unwrap().code(), Some(124), "{log}");
     }
 }
 
@@ -95,7 +95,7 @@ fn lost_lock_ends_grandchildren_on_a_terminal() {
         nodes[0].signal(Signal::STOP);
         wait_until(|| !is_running(id));
         nodes[0].signal(Signal::CONT);
-        assert_eq!(holder.end().0, 4, "{script}");
+        assert_eq!(holder.end().0, 124, "{script}");
     }
 }
 
@@ -115,7 +115,7 @@ fn signal_ends_grandchildren_on_a_terminal_but_no_other_process() {
         let ids = ["pid", "sibling", "daemon"].map(|file| process_id(&cluster, file));
         holder.signal(Signal::TERM);
         // A surviving grandchild would keep standard error open.
-        assert_eq!(holder.end().0, 1, "{script}");
+        assert_eq!(holder.end().0, 143, "{script}");
         assert!(is_running(ids[1]) && is_running(ids[2]), "{script}");
     });
 }

@@ -71,7 +71,7 @@ fn holder_forwards_terminating_signals_and_releases_the_lock() {
         command_id(&mut holder);
         holder.signal(signal);
         let (code, log) = holder.end();
-        assert!(code == 1 && log.contains("exit status: 3"), "{signal:?}: {code}, {log}");
+        assert_eq!(code, 3, "{signal:?}: {log}");
         assert_eq!(cluster.ok(&["lock", "show", "acme/jobs"]).out, "");
     }
 }
@@ -113,11 +113,11 @@ fn suspended_holder_stops_its_command_and_kills_it_if_the_lock_expires() {
     holder.signal(Signal::CONT);
     wait_until(|| !is_stopped(command));
     holder.signal(Signal::TERM);
-    assert_eq!(holder.end().0, 1);
+    assert_eq!(holder.end().0, 143);
 
     let (holder, _) = suspended("4s");
     assert_eq!(lock_run(&cluster, "1h", "true").end().0, 0);
     holder.signal(Signal::CONT);
     let (code, log) = holder.end();
-    assert!(code == 4 && log.contains("signal: 9"), "{code}: {log}");
+    assert!(code == 124 && log.contains("signal: 9"), "{code}: {log}");
 }

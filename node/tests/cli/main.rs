@@ -41,11 +41,15 @@ mod open_files;
 mod output_files;
 #[cfg(feature = "http")]
 mod plug_ins;
+#[cfg(feature = "etcd")]
+mod port_certificates;
 mod rehearse;
 mod renewal;
 mod runbooks;
 #[cfg(feature = "s3")]
 mod s3;
+#[cfg(all(feature = "http", target_os = "linux"))]
+mod scripts;
 mod serve;
 mod single_validator;
 mod startup;

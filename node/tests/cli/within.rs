@@ -10,6 +10,9 @@ const COMMANDS: [&[&str]; 5] = [
     &["lock", "run", "acme/jobs", "a", "--wait", "0s", "--", "true"],
 ];
 
+/// The exit code of each command without a majority.
+const UNAVAILABLE: [i32; 5] = [4, 4, 4, 4, 124];
+
 fn spawn_all(cluster: &Cluster, options: &[&str]) -> [Process; 5] {
     COMMANDS.map(|command| Process::spawn(cluster.command(&[options, command].concat())))
 }
@@ -34,11 +37,13 @@ fn commands_wait_for_a_lost_majority_only_with_within() {
     nodes.truncate(1);
     let patient = Process::spawn(cluster.command(&[COMMANDS[0], &["--within", "1000y"]].concat()));
     let hasty = spawn_all(&cluster, &["--within", "1s"]);
-    for (code, log) in spawn_all(&cluster, &[]).map(Process::end) {
-        assert!(code == 4 && log.contains("n2, n3)"), "{code}: {log}");
+    for ((code, log), expected) in
+        spawn_all(&cluster, &[]).map(Process::end).iter().zip(&UNAVAILABLE)
+    {
+        assert!(code == expected && log.contains("n2, n3)"), "{code}: {log}");
     }
-    for (code, log) in hasty.map(Process::end) {
-        assert!(code == 4 && !log.contains("too few members"), "{code}: {log}");
+    for ((code, log), expected) in hasty.map(Process::end).iter().zip(&UNAVAILABLE) {
+        assert!(code == expected && !log.contains("too few members"), "{code}: {log}");
     }
     nodes.push(cluster.serve(2));
     let (code, log) = patient.end();
