@@ -148,7 +148,7 @@ impl<'a> Top<'a> {
             let (delimiter, has_quoting) = (*delimiter, self.has_quoting);
             let mut dialect = Dialect { delimiter, is_padded: false, has_quoting };
             let mut row = split(line, dialect);
-            // The second field is enough, because a quote after a space would not join the others.
+            // A space hides the opening quote in `id, "a,b"`, so the piece `b"` counts as padded.
             if has_quoting && row.fields.get(1).is_some_and(|name| name.starts_with(' ')) {
                 let is_padded = |name: &String| name.starts_with(' ') || name.ends_with('"');
                 dialect.is_padded = row.fields[1..].iter().all(is_padded);

@@ -30,7 +30,7 @@ struct Checks<'a> {
     header_of: Option<&'a Mapping>,
 }
 
-/// What one pass over the rows has found.
+/// The errors and the kinds of quotes in a table, when all its rows are read in one dialect.
 #[derive(Default)]
 struct Survey {
     flaw: Option<BadLine>,
