@@ -215,3 +215,16 @@ fn protocol_5_sorts_as_released_and_the_first_checkpoint_under_6_rewrites_the_va
         node.checkpoint();
     }
 }
+
+/// The encoder knows `Map` by its path, and these bytes are hashed. So the type must stay in the
+/// crate `quorate_shard`.
+#[test]
+fn map_is_hashed_in_the_order_of_its_keys_and_not_of_their_bytes() {
+    let map = Map::<String, u8>::from_iter([("aa".into(), 1), ("b".into(), 2)]);
+    let plain = b"\x82\xa2aa\x01\xa1b\x02";
+    let marked = [b"\xc1", &plain[..]].concat();
+    assert_eq!(Encoding::Plain.encode(&map).unwrap(), plain);
+    assert_eq!(Encoding::Guessed.encode(&map).unwrap(), marked);
+    assert_eq!(bytes(&map), marked);
+    assert_eq!(Request::of(&map).unwrap().bytes(), marked);
+}
