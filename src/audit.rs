@@ -12,7 +12,7 @@ use quorate_certificate::{
 };
 use quorate_replicator::{ErrorKind, GroupId, into_error};
 use quorate_storage::{
-    Body, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Entry, Group, Index,
+    Body, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Entry, Index,
     LogConfig, LogError, LogReader, RealDisk,
 };
 
@@ -231,7 +231,6 @@ fn walk(
 ) -> Result<AuditReport, StoredAuditError> {
     let AuditOptions { group, tip } = options;
     let (Stored { data_dir, reader, .. }, mark) = (stored, stored.mark(*group)?);
-    let group = Group::new(group.number());
     let first = reader.first(group).max(1);
     let audit = match first {
         1 => Audit::new(genesis, group.number()),
@@ -274,7 +273,7 @@ fn walk(
 fn changes_in(
     data_dir: &Path,
     genesis: &Genesis,
-    group: Group,
+    group: GroupId,
     mark: &Bytes,
 ) -> Result<Vec<[Bytes; 3]>, StoredAuditError> {
     #[cfg(feature = "quorum")]
@@ -292,7 +291,7 @@ fn changes_in(
 fn evidence_in(
     data_dir: &Path,
     genesis: &Genesis,
-    group: Group,
+    group: GroupId,
     state: Option<&Bytes>,
 ) -> Result<Vec<Evidence>, StoredAuditError> {
     #[cfg(feature = "quorum")]
@@ -311,7 +310,7 @@ fn unusable(data_dir: &Path, problem: String) -> StoredAuditError {
 /// Calls `each` with every decided entry from `first` on, in order.
 fn for_each_decided(
     reader: &LogReader,
-    group: Group,
+    group: GroupId,
     first: Index,
     mut each: impl FnMut(&Entry, &Bytes) -> Result<(), StoredAuditError>,
 ) -> Result<(), StoredAuditError> {
@@ -349,7 +348,7 @@ struct Stored<'a> {
     groups: u32,
     reader: LogReader,
     /// The state of each engine in the log.
-    states: BTreeMap<Group, Bytes>,
+    states: BTreeMap<GroupId, Bytes>,
 }
 
 impl Stored<'_> {
@@ -359,7 +358,7 @@ impl Stored<'_> {
             let directory = self.data_dir.display().to_string();
             return Err(StoredAuditError::Group { directory, groups: self.groups, group });
         }
-        let (group, mode) = (Group::new(group.number()), CheckpointMode::ReadOnly);
+        let mode = CheckpointMode::ReadOnly;
         let checkpoint =
             CheckpointStore::open(self.opened.disk(), group, mode, CHECKPOINT_CACHE_BYTES)
                 .map_err(|error| unusable(self.data_dir, error.to_string()))?;
@@ -383,7 +382,7 @@ fn open(data_dir: &Path) -> Result<Stored<'_>, StoredAuditError> {
 
     let mut opened = DataDir::open(disk, &identity, DataMode::ReadOnly, [0; 16]).map_err(failed)?;
     // These floors keep recovery from loading entries into memory. The reader streams them later.
-    let floors = (0..groups).map(|group| (Group::new(group), Index::MAX)).collect();
+    let floors = (0..groups).map(|group| (GroupId::new(group), Index::MAX)).collect();
     let (log, recovered) = opened.open_log(LogConfig::default(), 0, floors).map_err(failed)?;
     let states = recovered.into_iter().filter_map(|(group, it)| Some((group, it.state?))).collect();
     Ok(Stored { data_dir, opened, groups, reader: log.reader(), states })

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quorate_replicator::{GroupId, OpenError, StateMachine};
 use quorate_storage::{
     Body, CheckpointError, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Disk,
-    Group, Identity, Log, LogConfig, LogError, Recovered, Summary, shell_word,
+    Identity, Log, LogConfig, LogError, Recovered, Summary, shell_word,
 };
 
 use crate::checkpoints::recovered::RecoveredCheckpoint;
@@ -130,7 +130,7 @@ impl Stores {
         let opened = opened.map_err(refused)?;
         let mut databases = Vec::with_capacity(machines.len());
         for (number, machine) in (0..).zip(machines) {
-            let found = opened.database_dir(Group::new(number)).map_err(refused)?;
+            let found = opened.database_dir(GroupId::new(number)).map_err(refused)?;
             let found = found.map(|relative| path.join(relative));
             let (group, machine) = (GroupId::new(number), &mut **machine);
             databases.push(OpenDatabase::new(group, machine, found, &opened, directory)?);
@@ -168,7 +168,7 @@ impl Stores {
         let cache_bytes = (checkpoint_cache_bytes / groups as usize).max(CACHE_BYTES_MIN);
         let checkpoint_error = |error| checkpoint_error(directory, error);
         let (mut checkpoints, mut unreported) = (BTreeMap::new(), 0);
-        for group in (0..groups).map(Group::new) {
+        for group in (0..groups).map(GroupId::new) {
             let bytes = CheckpointStore::file_bytes(&*opened.disk(), group).unwrap_or(0);
             unreported += bytes;
             if unreported >= PROGRESS_BYTES {
@@ -190,7 +190,7 @@ impl Stores {
         let furthest = furthest.filter(|database| database.log_watermark() > watermark);
         let watermark = furthest.map_or(watermark, OpenDatabase::log_watermark);
         // Skip the entries that a checkpoint covers. Read-only mode loads all entries.
-        let floor = |(group, store): (&Group, &CheckpointStore)| {
+        let floor = |(group, store): (&GroupId, &CheckpointStore)| {
             let (latest, database) = (store.latest(), databases.get(group.number() as usize));
             let has_state = latest.is_some() || database.is_some_and(|it| it.is_beyond(0));
             // A node that has lost its state has no snapshot to send. A lagging peer with a state

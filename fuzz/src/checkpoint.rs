@@ -5,9 +5,10 @@ use std::ops::Bound;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 use quorate_storage::{
     CHECKPOINT_DIR, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore,
-    CheckpointWrite, Disk, Group, MemoryDisk,
+    CheckpointWrite, Disk, MemoryDisk,
 };
 
 use crate::input::{Files, Input, SeedBuilder, corrupt, disk_with, files_in};
@@ -18,7 +19,7 @@ const CACHE_BYTES: usize = 1 << 20;
 type Content = (u64, Vec<(Bytes, Bytes)>, Vec<(Bytes, Bytes)>);
 
 pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<CheckpointStore, CheckpointError> {
-    CheckpointStore::open(disk, Group::new(0), CheckpointMode::Create, CACHE_BYTES)
+    CheckpointStore::open(disk, GroupId::new(0), CheckpointMode::Create, CACHE_BYTES)
 }
 
 /// Reads the whole of the newest checkpoint.

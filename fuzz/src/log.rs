@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 use quorate_storage::fuzzing::{self, Block};
 use quorate_storage::{
-    Body, Disk, Entry, Group, LOG_DIR, Log, LogConfig, LogError, LogMode, MemoryDisk, Opening,
-    Record, Recovered, Tag,
+    Body, Disk, Entry, LOG_DIR, Log, LogConfig, LogError, LogMode, MemoryDisk, Opening, Record,
+    Recovered, Tag,
 };
 
 use crate::input::{Files, Input, SeedBuilder, corrupt, disk_with, files_in};
@@ -15,7 +16,7 @@ use crate::input::{Files, Input, SeedBuilder, corrupt, disk_with, files_in};
 const STORE: [u8; 16] = *b"a store of tests";
 const SEGMENT_BYTES: usize = 16 << 10;
 
-type Found = BTreeMap<Group, Recovered>;
+type Found = BTreeMap<GroupId, Recovered>;
 
 fn config() -> LogConfig {
     let mut config = LogConfig::small();
@@ -65,7 +66,7 @@ pub(crate) fn records(bytes: &[u8]) {
                     assert!(read.is_ok(), "cannot read recovered entries: {read:?}");
                 }
             }
-            let group = Group::new(0);
+            let group = GroupId::new(0);
             let _ = log.submit(group, vec![(1, true, Record::State(Bytes::from_static(b"on")))]);
             let committed = log.commit().is_ok();
             drop(log);
@@ -91,7 +92,7 @@ static INTACT: LazyLock<Intact> = LazyLock::new(|| {
     let mut all = vec![found];
     let mut seqs = [0; 2];
     for (number, records) in (0_u64..).zip(workload()) {
-        let group = Group::new((number % 2) as u32);
+        let group = GroupId::new((number % 2) as u32);
         let writes = records.into_iter().map(|record| {
             seqs[group.number() as usize] += 1;
             (seqs[group.number() as usize], true, record)

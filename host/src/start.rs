@@ -11,7 +11,7 @@ use quorate_replicator::{
     Backend, Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, StateMachine,
     Stateless, Timeline, Transport,
 };
-use quorate_storage::{Body, Entry, Group, Index, Scrubber};
+use quorate_storage::{Body, Entry, Index, Scrubber};
 use tokio::runtime::Handle;
 
 use crate::HostConfig;
@@ -151,7 +151,7 @@ pub(crate) fn start(
         if let Some(edits) = edits.as_ref().filter(|_| env.durability == Durability::Disk) {
             prepared.extend(edits.prepare(&mut core, log)?);
         }
-        let tag_at = &|index| reader.tag(Group::new(group.number()), index);
+        let tag_at = &|index| reader.tag(group, index);
         core.set_retained_log(RetainedLog { tag_at, may_be_outdated });
         core.enable_jobs();
         if !inbox.is_lockstep() {

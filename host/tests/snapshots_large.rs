@@ -15,8 +15,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_host::{SnapshotDirection, SnapshotReport, SnapshotsConfig};
-use quorate_replicator::NodeId;
-use quorate_storage::{Disk, Group, RealDisk, Record};
+use quorate_replicator::{GroupId, NodeId};
+use quorate_storage::{Disk, RealDisk, Record};
 use quorate_transport_memory::{HubConfig, MemoryHub};
 
 use fixture::{GROUP, Node, assert_same, open, pairs, write};
@@ -122,7 +122,7 @@ async fn a_large_state_arrives_although_the_receiver_is_killed() {
     );
     // Killed once more, between the reset and the install.
     let reset = Record::Reset { index };
-    to.opened.log.submit(Group::new(0), vec![(1, true, reset)]).unwrap();
+    to.opened.log.submit(GroupId::new(0), vec![(1, true, reset)]).unwrap();
     to.opened.log.commit().unwrap();
     to.close().await;
     let begun = Instant::now();

@@ -22,8 +22,8 @@ use quorate_replicator::{
 };
 use quorate_shard::{ColdLimits, Shards, ShardsBuilder};
 use quorate_storage::{
-    CheckpointError, CheckpointStore, DataDir, DataMode, Disk, Entry, Group, Health, Identity,
-    Index, Log, LogConfig, LogError, LogReader, Pin, Recovered, SimDisk, Staged,
+    CheckpointError, CheckpointStore, DataDir, DataMode, Disk, Entry, Health, Identity, Index, Log,
+    LogConfig, LogError, LogReader, Pin, Recovered, SimDisk, Staged,
 };
 
 use crate::blocking_machine::BlockingMachine;
@@ -36,7 +36,7 @@ use crate::workload::Workload;
 pub(crate) const GROUP: GroupId = GroupId::new(0);
 /// The id of the cluster.
 pub(crate) const CLUSTER: [u8; 16] = [1; 16];
-const LOG_GROUP: Group = Group::new(0);
+const LOG_GROUP: GroupId = GroupId::new(0);
 
 /// The maximum number of maintenance steps after a commit.
 const MAINTAIN_STEPS: usize = 4;

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use quorate_replicator::GroupId;
 use quorate_storage::{
-    CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, Group, Pin, RealDisk,
+    CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, Pin, RealDisk,
 };
 
 const PAIRS: u64 = 1_000_000;
@@ -17,7 +18,7 @@ const CACHE_BYTES: usize = 16 << 20;
 
 fn checkpoint(dir: &std::path::Path) -> Pin {
     let disk = Arc::new(RealDisk::new(dir));
-    let (group, mode) = (Group::new(0), CheckpointMode::Create);
+    let (group, mode) = (GroupId::new(0), CheckpointMode::Create);
     let store = CheckpointStore::open(disk, group, mode, CACHE_BYTES).expect("the disk works");
     let empty = Bytes::new;
     let (position, own, mark) = (empty(), empty(), empty());

@@ -16,8 +16,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use quorate_replicator::GroupId;
 use quorate_storage::{
-    Body, Disk, Entry, Group, Log, LogConfig, LogMode, MemoryDisk, Opening, RealDisk, Record, Tag,
+    Body, Disk, Entry, Log, LogConfig, LogMode, MemoryDisk, Opening, RealDisk, Record, Tag,
 };
 
 const BYTES: usize = 64;
@@ -71,13 +72,13 @@ fn commits(criterion: &mut Criterion, name: &str, disk: &dyn Fn() -> Arc<dyn Dis
                     let writes = batch(next, records, &body);
                     next += records;
                     let (cpu_start, start) = (cpu(), Instant::now());
-                    log.submit(Group::new(0), writes).expect("it has room");
+                    log.submit(GroupId::new(0), writes).expect("it has room");
                     black_box(log.commit().expect("the disk works"));
                     spent += start.elapsed();
                     on_cpu += cpu() - cpu_start;
                     if next % (1 << 16) < records {
                         let trim = Record::Trim { below: next };
-                        log.submit(Group::new(0), vec![(next, true, trim)]).expect("it has room");
+                        log.submit(GroupId::new(0), vec![(next, true, trim)]).expect("it has room");
                         log.commit().expect("the disk works");
                         while log.maintain().expect("the disk works") {}
                     }
@@ -157,7 +158,7 @@ fn reopens(criterion: &mut Criterion) {
     let body = Bytes::from(vec![7; BYTES]);
     let mut log = open(Arc::clone(&disk));
     for first in (1..=REOPEN_RECORDS).step_by(250) {
-        log.submit(Group::new(0), batch(first, 250, &body)).expect("it has room");
+        log.submit(GroupId::new(0), batch(first, 250, &body)).expect("it has room");
         log.commit().expect("the disk works");
     }
     log.close().expect("the disk works");
@@ -166,12 +167,12 @@ fn reopens(criterion: &mut Criterion) {
     for (name, floor) in [("log::reopen", 0), ("log::reopen_above_a_checkpoint", REOPEN_RECORDS)] {
         criterion.bench_function(&format!("{name}/{id}"), |bencher| {
             bencher.iter_with_large_drop(|| {
-                let floors = BTreeMap::from([(Group::new(0), floor)]);
+                let floors = BTreeMap::from([(GroupId::new(0), floor)]);
                 let mode = LogMode::Existing;
                 let opening = Opening { store: [7; 16], durable_lsn: 0, floors, mode };
                 let (log, found) = Log::open(Arc::clone(&disk), LogConfig::default(), &opening)
                     .expect("it is whole");
-                let entries = found[&Group::new(0)].entries.len() as u64;
+                let entries = found[&GroupId::new(0)].entries.len() as u64;
                 assert_eq!(entries, REOPEN_RECORDS - floor);
                 (log, found)
             });

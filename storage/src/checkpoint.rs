@@ -49,14 +49,15 @@ pub use meta::CheckpointMeta;
 pub use pin::Pin;
 pub use reader::PairReader;
 pub(crate) use scrub::{CheckpointScan, FileId, checkpoint_path};
-pub use seal::Seal;
 pub use space::CheckpointSpace;
 pub use stage::{Stage, Staged};
 pub use summary::{Summary, Tally};
 pub use tables::Changes;
 
+use quorate_replicator::{GroupId, planted};
+
 use crate::disk::{is_exhausted, lacks_descriptors, remove_if_exists};
-use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode, Recovered};
+use crate::{CHECKPOINT_DIR, Disk, Index, OpenMode, Recovered};
 use database::Database;
 use error::WRONG_PAIRS;
 use file::{
@@ -132,7 +133,7 @@ impl CheckpointStore {
     /// format is unknown, [`CheckpointError::Io`] if the disk fails.
     pub fn open(
         disk: Arc<dyn Disk>,
-        group: Group,
+        group: GroupId,
         mode: CheckpointMode,
         cache_bytes: usize,
     ) -> Result<Self, CheckpointError> {
@@ -192,7 +193,7 @@ impl CheckpointStore {
     /// # Errors
     ///
     /// The file is missing, or the disk fails.
-    pub fn file_bytes(disk: &dyn Disk, group: Group) -> io::Result<u64> {
+    pub fn file_bytes(disk: &dyn Disk, group: GroupId) -> io::Result<u64> {
         disk.open(&Paths::new(group).file, OpenMode::Read)?.len()
     }
 

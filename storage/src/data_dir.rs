@@ -44,14 +44,13 @@ use crate::disk::{Fence, Fenced, Retrying, SubdirDisk, list_if_exists};
 use crate::inventory::{GUARD_DIR, Inventory};
 use crate::layout::{SEGMENT_PREFIX, SWITCHED};
 use crate::set_aside::SetAside;
-use crate::{
-    CHECKPOINT_DIR, Disk, Group, Index, LOG_DIR, Log, LogConfig, LogMode, Opening, Recovered,
-};
+use crate::{CHECKPOINT_DIR, Disk, Index, LOG_DIR, Log, LogConfig, LogMode, Opening, Recovered};
 use error::disk_error;
 use files::data_path;
 use manifest::{
     MANIFEST, Manifest, is_driver_name, is_machine_name, read_manifest, write_manifest,
 };
+use quorate_replicator::GroupId;
 
 const LOCK: &str = "LOCK";
 
@@ -199,8 +198,8 @@ impl DataDir {
         &mut self,
         config: LogConfig,
         durable_lsn: u64,
-        floors: BTreeMap<Group, Index>,
-    ) -> Result<(Log, BTreeMap<Group, Recovered>), DataDirError> {
+        floors: BTreeMap<GroupId, Index>,
+    ) -> Result<(Log, BTreeMap<GroupId, Recovered>), DataDirError> {
         let mode = match self.mode {
             DataMode::ReadOnly => LogMode::ReadOnly,
             _ if self.manifest.has_log => LogMode::Existing,
@@ -246,7 +245,7 @@ impl DataDir {
 
     /// Copies the checkpoint of a group, if it has one, into the root of `to`.
     #[doc(hidden)]
-    pub fn copy_checkpoint(&self, group: Group, to: &dyn Disk) -> io::Result<()> {
+    pub fn copy_checkpoint(&self, group: GroupId, to: &dyn Disk) -> io::Result<()> {
         files::copy_checkpoint(&*self.data, group.number(), to)
     }
 
@@ -265,7 +264,7 @@ impl DataDir {
     ///
     /// If the disk fails.
     #[doc(hidden)]
-    pub fn database_dir(&self, group: Group) -> Result<Option<String>, DataDirError> {
+    pub fn database_dir(&self, group: GroupId) -> Result<Option<String>, DataDirError> {
         let (disk, path) = (&self.disk, format!("{DATABASE_DIR}/g{}", group.number()));
         let found = if self.mode == DataMode::ReadOnly {
             disk.list(&path).map(drop)

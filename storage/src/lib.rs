@@ -12,9 +12,6 @@
 //! the highest watermark of those checkpoints. [`Log`] is driven by its caller, so the simulator
 //! runs the same code as a node. `SimDisk` requires the default feature `sim-disk`.
 
-#[macro_use]
-mod planted;
-
 pub mod directory;
 
 mod checkpoint;
@@ -24,7 +21,6 @@ mod hash;
 mod inventory;
 mod layout;
 mod log;
-mod record;
 mod replace;
 mod set_aside;
 mod shell;
@@ -33,7 +29,7 @@ mod shell;
 pub use checkpoint::FileBackend;
 pub use checkpoint::{
     Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointSpace, CheckpointStore,
-    CheckpointWrite, PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
+    CheckpointWrite, PairReader, Pin, Stage, Staged, Summary, Tally,
 };
 pub use data_dir::{
     DamagedCheckpoint, DataDir, DataDirError, DataMode, EmptyDir, Examination, Findings, Hex,
@@ -52,7 +48,7 @@ pub use log::{
     Health, Log, LogConfig, LogError, LogFeed, LogLimit, LogMode, LogQueue, LogReader, LogSpace,
     LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare,
 };
-pub use record::{Body, Entry, Group, Index, Record, Recovered, Seq, Tag};
+pub use quorate_driver_api::{Body, Entry, Index, Record, Recovered, Seal, Seq, Tag};
 #[doc(hidden)]
 pub use replace::replace_file;
 #[doc(hidden)]

@@ -58,7 +58,9 @@ pub use space::LogSpace;
 pub use thread::{LogThread, OnDurable, OnFlush};
 pub use usage::{LogLimit, LogUsage, SegmentShare};
 
-use crate::{Disk, DiskFile, Group, Index, LOG_DIR, OpenMode, Record, Recovered, Seq};
+use quorate_replicator::{GroupId, planted};
+
+use crate::{Disk, DiskFile, Index, LOG_DIR, OpenMode, Record, Recovered, Seq};
 use format::{
     BLOCK_HEADER, BlockBuilder, BlockHeader, BlockKind, Item, Loc, SECTOR, SegmentHeader,
     record_bytes, seed,
@@ -102,7 +104,8 @@ pub enum Health {
 ///
 /// ```
 /// use std::sync::Arc;
-/// use quorate_storage::{Group, Log, LogConfig, LogMode, MemoryDisk, Opening, Record};
+/// use quorate_replicator::GroupId;
+/// use quorate_storage::{Log, LogConfig, LogMode, MemoryDisk, Opening, Record};
 ///
 /// let floors = Default::default();
 /// let opening = Opening { store: [7; 16], durable_lsn: 0, floors, mode: LogMode::Create };
@@ -110,7 +113,7 @@ pub enum Health {
 /// let (mut log, found) = Log::open(disk, LogConfig::default(), &opening)?;
 /// assert!(found.is_empty());
 ///
-/// let group = Group::new(0);
+/// let group = GroupId::new(0);
 /// log.submit(group, vec![(1, true, Record::State(b"term 1"[..].into()))])?;
 /// assert_eq!(log.commit()?, [(group, 1)]);
 /// # Ok::<(), quorate_storage::LogError>(())
@@ -138,7 +141,7 @@ pub struct Log {
     pending_bytes: usize,
     wants_flush: bool,
     /// One past the last index of each group, including its pending records.
-    ends: BTreeMap<Group, Index>,
+    ends: BTreeMap<GroupId, Index>,
     in_flight: Option<InFlight>,
     builder: BlockBuilder,
     free: Vec<u8>,
@@ -163,7 +166,7 @@ struct Active {
 /// The writes of one submission.
 #[derive(Debug)]
 struct Pending {
-    group: Group,
+    group: GroupId,
     writes: Vec<(Seq, bool, Record)>,
     /// How many of the writes are durable.
     done: usize,
@@ -197,7 +200,7 @@ impl Log {
         disk: Arc<dyn Disk>,
         config: LogConfig,
         opening: &Opening,
-    ) -> Result<(Self, BTreeMap<Group, Recovered>), LogError> {
+    ) -> Result<(Self, BTreeMap<GroupId, Recovered>), LogError> {
         config.check().map_err(|what| LogError::Config { what })?;
         let found = recover(&*disk, &config, opening)?;
         Self::resume(disk, config, opening, found)
@@ -208,7 +211,7 @@ impl Log {
         config: LogConfig,
         opening: &Opening,
         found: Recovery,
-    ) -> Result<(Self, BTreeMap<Group, Recovered>), LogError> {
+    ) -> Result<(Self, BTreeMap<GroupId, Recovered>), LogError> {
         let read_only = opening.mode == LogMode::ReadOnly;
         if !read_only && found.end.is_none() {
             disk.create_dir_all(LOG_DIR)
@@ -336,7 +339,7 @@ impl Log {
     /// [`LogError::ReadOnly`] or [`LogError::Closed`]. On error, no write is queued.
     pub fn submit(
         &mut self,
-        group: Group,
+        group: GroupId,
         writes: Vec<(Seq, bool, Record)>,
     ) -> Result<(), LogError> {
         self.check()?;
@@ -348,7 +351,7 @@ impl Log {
     /// Queues admitted writes, even if the disk has filled up since.
     fn enter(
         &mut self,
-        group: Group,
+        group: GroupId,
         writes: Vec<(Seq, bool, Record)>,
         (bytes, end): (usize, Index),
     ) {
@@ -363,7 +366,7 @@ impl Log {
     /// Validates writes. Returns their size and the group's end index after them.
     fn admit(
         &self,
-        group: Group,
+        group: GroupId,
         writes: &[(Seq, bool, Record)],
     ) -> Result<(usize, Index), LogError> {
         let mut end = match self.ends.get(&group) {
@@ -442,7 +445,7 @@ impl Log {
     ///
     /// [`LogError::Full`] if there is no space for another segment; the records stay pending.
     /// [`LogError::Faulted`] if a write or a sync failed, now or before.
-    pub fn commit(&mut self) -> Result<Vec<(Group, Seq)>, LogError> {
+    pub fn commit(&mut self) -> Result<Vec<(GroupId, Seq)>, LogError> {
         if self.in_flight.is_none() && !self.commit_write()? {
             return Ok(Vec::new());
         }
@@ -484,10 +487,10 @@ impl Log {
     /// # Errors
     ///
     /// As [`commit`](Self::commit).
-    pub fn commit_sync(&mut self) -> Result<Vec<(Group, Seq)>, LogError> {
+    pub fn commit_sync(&mut self) -> Result<Vec<(GroupId, Seq)>, LogError> {
         self.check()?;
         let Some(block) = self.sync_block()? else { return Ok(Vec::new()) };
-        let mut durable: BTreeMap<Group, Seq> = BTreeMap::new();
+        let mut durable: BTreeMap<GroupId, Seq> = BTreeMap::new();
         let mut state = self.shared.state();
         let state = &mut *state;
         let mut locs = &block.locs[..];
@@ -565,14 +568,14 @@ impl Log {
         if self.active.end != SECTOR as u64 {
             return Ok(());
         }
-        let mut items: Vec<(Group, Item)> = {
+        let mut items: Vec<(GroupId, Item)> = {
             let state = self.shared.state();
-            let head = |(&group, log): (&Group, &GroupLog)| {
+            let head = |(&group, log): (&GroupId, &GroupLog)| {
                 log.head().into_iter().map(move |item| (group, item)).collect::<Vec<_>>()
             };
             state.groups.iter().flat_map(head).collect()
         };
-        let states = |items: &[(Group, Item)]| -> Vec<_> {
+        let states = |items: &[(GroupId, Item)]| -> Vec<_> {
             items.iter().filter(|(_, item)| matches!(item, Item::Head { .. })).cloned().collect()
         };
         if self.active.bytes < self.config.segment_bytes && !self.build_head(&states(&items)) {
@@ -614,7 +617,7 @@ impl Log {
     }
 
     /// Builds a head block. Returns `false` if a data block might not fit after it.
-    fn build_head(&mut self, items: &[(Group, Item)]) -> bool {
+    fn build_head(&mut self, items: &[(GroupId, Item)]) -> bool {
         self.begin_block(BLOCK_HEADER);
         items.iter().all(|(group, item)| {
             self.builder.item(*group, item);
@@ -741,7 +744,7 @@ impl Log {
 
     /// Writes those of `trims` that release segments, if any, into the reserved sector. The same
     /// block records the new oldest segment.
-    fn release_segments(&mut self, mut trims: BTreeMap<Group, Index>) -> Result<(), LogError> {
+    fn release_segments(&mut self, mut trims: BTreeMap<GroupId, Index>) -> Result<(), LogError> {
         let oldest = {
             let state = self.shared.state();
             let needs = |oldest: Option<u32>| oldest.map_or(u64::MAX, u64::from);
@@ -762,7 +765,7 @@ impl Log {
             return Ok(());
         }
         let item = |(&group, &below)| (group, Item::Record(Record::Trim { below }));
-        let trims: Vec<(Group, Item)> = trims.iter().map(item).collect();
+        let trims: Vec<(GroupId, Item)> = trims.iter().map(item).collect();
         let before = std::mem::replace(&mut self.oldest, oldest);
         if !self.commit_items(&trims)? {
             // No block may record the new value without the trims.
@@ -824,7 +827,7 @@ impl Log {
 
     /// Returns some indexes with live records in `segment`. Scans all slots, so it is too slow to
     /// run on every commit.
-    fn live_indexes_in(&self, segment: u32) -> Vec<(Group, Index)> {
+    fn live_indexes_in(&self, segment: u32) -> Vec<(GroupId, Index)> {
         let state = self.shared.state();
         let mut indexes = Vec::new();
         for (&group, log) in &state.groups {
@@ -835,7 +838,7 @@ impl Log {
     }
 
     /// Returns all records of an index, in an order that replays to the same state.
-    fn records_of(&self, group: Group, index: Index) -> Result<Vec<Record>, LogError> {
+    fn records_of(&self, group: GroupId, index: Index) -> Result<Vec<Record>, LogError> {
         let (puts, decide, notes) = {
             let state = self.shared.state();
             let log = &state.groups[&group];
@@ -853,7 +856,7 @@ impl Log {
     }
 
     /// Commits the log's internal records. Returns `false` if they do not fit.
-    fn commit_items(&mut self, items: &[(Group, Item)]) -> Result<bool, LogError> {
+    fn commit_items(&mut self, items: &[(GroupId, Item)]) -> Result<bool, LogError> {
         let bytes: usize = items
             .iter()
             .map(|(_, item)| match item {
@@ -861,7 +864,8 @@ impl Log {
                 Item::Head { .. } | Item::Renew { .. } => 64,
             })
             .sum();
-        let is_trim = |(_, item): &(Group, Item)| matches!(item, Item::Record(Record::Trim { .. }));
+        let is_trim =
+            |(_, item): &(GroupId, Item)| matches!(item, Item::Record(Record::Trim { .. }));
         let reserve = if items.iter().all(is_trim) { SECTOR as u64 } else { RESERVED_BYTES };
         match self.make_room(BLOCK_HEADER + bytes, reserve) {
             Err(LogError::Full) => return Ok(false),
@@ -892,9 +896,9 @@ impl Log {
     /// # Errors
     ///
     /// As [`commit`](Self::commit). A log that is dropped without closing is still recoverable.
-    pub fn close(&mut self) -> Result<Vec<(Group, Seq)>, LogError> {
+    pub fn close(&mut self) -> Result<Vec<(GroupId, Seq)>, LogError> {
         self.check()?;
-        let mut durable: BTreeMap<Group, Seq> = BTreeMap::new();
+        let mut durable: BTreeMap<GroupId, Seq> = BTreeMap::new();
         while self.in_flight.is_some() || !self.pending.is_empty() {
             durable.extend(self.commit()?);
         }

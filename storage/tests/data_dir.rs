@@ -7,10 +7,11 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 use quorate_storage::{
     CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, DataDir, DataDirError,
-    DataMode, Disk, Fault, Group, Identity, Keep, LogConfig, LogError, MemoryDisk, OpenMode,
-    RealDisk, Record, SimDisk,
+    DataMode, Disk, Fault, Identity, Keep, LogConfig, LogError, MemoryDisk, OpenMode, RealDisk,
+    Record, SimDisk,
 };
 
 fn identity() -> Identity {
@@ -32,7 +33,7 @@ fn set_up() -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     let mut dir = open(&disk, DataMode::Create).unwrap();
     let (mut log, _) = dir.open_log(LogConfig::small(), 0, BTreeMap::new()).unwrap();
-    log.submit(Group::new(0), vec![(1, true, Record::State(Bytes::from("kept")))]).unwrap();
+    log.submit(GroupId::new(0), vec![(1, true, Record::State(Bytes::from("kept")))]).unwrap();
     log.close().unwrap();
     disk
 }
@@ -54,7 +55,7 @@ fn reopened_directory_keeps_identity_and_log() {
     assert_eq!(dir.identity(), &identity());
     assert_eq!(dir.store(), [9; 16]);
     let (_, found) = dir.open_log(LogConfig::small(), 0, BTreeMap::new()).unwrap();
-    assert_eq!(found[&Group::new(0)].state, Some(Bytes::from("kept")));
+    assert_eq!(found[&GroupId::new(0)].state, Some(Bytes::from("kept")));
     assert_eq!(DataDir::peek(&*disk).unwrap(), Some(identity()));
 }
 
@@ -193,7 +194,7 @@ fn switch(disk: &Arc<dyn Disk>, from: &str, to: &str, state: &str) -> Result<(),
     let mut begun = dir.begin_switch(to, [8; 16])?;
     let (mut log, _) = begun.open_log(LogConfig::small(), 0, BTreeMap::new())?;
     let record = Record::State(Bytes::copy_from_slice(state.as_bytes()));
-    log.submit(Group::new(0), vec![(1, true, record)])?;
+    log.submit(GroupId::new(0), vec![(1, true, record)])?;
     log.close()?;
     dir.commit_switch(begun)
 }
@@ -204,7 +205,7 @@ fn driver_and_state(disk: &Arc<dyn Disk>, mode: DataMode) -> (String, Option<Byt
     let identity = Identity { driver: driver.clone(), ..identity() };
     let mut dir = DataDir::open(Arc::clone(disk), &identity, mode, [7; 16]).unwrap();
     let (_, mut found) = dir.open_log(LogConfig::small(), 0, BTreeMap::new()).unwrap();
-    (driver, found.remove(&Group::new(0)).unwrap_or_default().state)
+    (driver, found.remove(&GroupId::new(0)).unwrap_or_default().state)
 }
 
 #[test]
@@ -261,7 +262,7 @@ fn a_power_cut_at_any_operation_of_a_switch_leaves_the_old_data_or_the_new_ones(
                 let opened = dir.open_log(LogConfig::small(), 0, BTreeMap::new());
                 let (mut log, _) = opened.unwrap();
                 let record = Record::State(Bytes::from("old"));
-                log.submit(Group::new(0), vec![(1, true, record)]).unwrap();
+                log.submit(GroupId::new(0), vec![(1, true, record)]).unwrap();
                 log.close().unwrap();
             }
             disk.cut_at(disk.ops() + cut);
@@ -466,12 +467,12 @@ fn write_golden(path: &Path) {
     (config.segment_bytes, config.block_bytes_max) = (16 << 10, 8 << 10);
     let (mut log, _) = dir.open_log(config, 0, BTreeMap::new()).unwrap();
     for (seq, record) in (1..).zip(golden_records()) {
-        log.submit(Group::new(0), vec![(seq, true, record)]).unwrap();
+        log.submit(GroupId::new(0), vec![(seq, true, record)]).unwrap();
         log.commit().unwrap();
     }
     log.close().unwrap();
     let store =
-        CheckpointStore::open(disk, Group::new(0), CheckpointMode::Create, 1 << 20).unwrap();
+        CheckpointStore::open(disk, GroupId::new(0), CheckpointMode::Create, 1 << 20).unwrap();
     store.write(golden_checkpoint()).unwrap();
 }
 
@@ -483,8 +484,12 @@ fn must_11_format_1_is_readable() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(GOLDEN));
     let mut dir = open(&disk, DataMode::ReadOnly).unwrap();
     assert_eq!(dir.store(), [9; 16]);
-    let store =
-        CheckpointStore::open(Arc::clone(&disk), Group::new(0), CheckpointMode::ReadOnly, 1 << 20);
+    let store = CheckpointStore::open(
+        Arc::clone(&disk),
+        GroupId::new(0),
+        CheckpointMode::ReadOnly,
+        1 << 20,
+    );
     let mut store = store.unwrap();
     let wanted = golden_checkpoint();
     assert_eq!(store.latest(), Some(wanted.meta.clone()));
@@ -496,7 +501,7 @@ fn must_11_format_1_is_readable() {
         Record::Put(entry) => entry.clone(),
         other => panic!("{other:?}"),
     };
-    let found = &found[&Group::new(0)];
+    let found = &found[&GroupId::new(0)];
     assert_eq!(found.first, 6);
     // The reset record in the golden log also contains the snapshot's mark.
     assert_eq!(found.reset, Some(4));
@@ -504,7 +509,7 @@ fn must_11_format_1_is_readable() {
     assert_eq!(found.decided, [(6, entry(3).tag, Bytes::from("proof"))]);
     assert_eq!(found.state, Some(Bytes::from("state")));
     assert_eq!(found.notes, [(7, Bytes::from("one")), (7, Bytes::from("two"))]);
-    let read = log.reader().read(Group::new(0), 6..8, usize::MAX).unwrap();
+    let read = log.reader().read(GroupId::new(0), 6..8, usize::MAX).unwrap();
     assert_eq!(read, [(entry(3), Bytes::from("proof")), (entry(6), Bytes::new())]);
     drop(log);
     let other = Identity { node: 8, ..identity() };

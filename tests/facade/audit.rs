@@ -14,8 +14,9 @@ use quorate::{GroupId, NodeId};
 use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_engine::engine::{EngineDriver as _, Input, Opening, Output};
+use quorate_replicator::GroupId;
 use quorate_storage::{
-    Body, DataDir, DataMode, Entry, Group, Identity, LogConfig, RealDisk, Record, Recovered, Tag,
+    Body, DataDir, DataMode, Entry, Identity, LogConfig, RealDisk, Record, Recovered, Tag,
 };
 
 struct Cluster {
@@ -85,7 +86,7 @@ fn write(directory: &Path, driver: &str, records: Vec<Record>) {
     let mut opened = DataDir::open(disk, &identity, DataMode::Create, [1; 16]).unwrap();
     let (mut log, _) = opened.open_log(LogConfig::default(), 0, Default::default()).unwrap();
     let writes = (1..).zip(records).map(|(seq, record)| (seq, true, record));
-    log.submit(Group::new(1), writes.collect()).unwrap();
+    log.submit(GroupId::new(1), writes.collect()).unwrap();
     while log.has_pending() {
         log.commit().unwrap();
     }

@@ -15,8 +15,8 @@
 
 use quorate_replicator::limits::{BATCH_BYTES_MAX, FRAME_BYTES_MAX};
 use quorate_replicator::{Frame, LogTime};
-use quorate_storage::Index;
 
+use crate::Index;
 use crate::protocol_version::ProtocolVersion;
 
 /// Maximum size of an encoded batch, enough for a full batch or one maximum-size frame. This fits

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_replicator::{Capabilities, GroupId, NodeId};
-use quorate_storage::Index;
 
+use crate::Index;
 use crate::batch::StateHash;
 use crate::engine::Engine;
 use crate::output::Output;
@@ -28,7 +28,7 @@ pub struct Opening {
     /// The newest checkpoint, if there is one.
     pub checkpoint: Option<Checkpointed>,
     /// The group's log.
-    pub log: quorate_storage::Recovered,
+    pub log: crate::Recovered,
 }
 
 /// A checkpoint as an engine sees it.
@@ -62,7 +62,7 @@ pub struct Inherited {
 pub struct Founding {
     /// The engine's opaque metadata, stored with the checkpoint at the inherited index.
     pub mark: Bytes,
-    /// The [`Record::State`](quorate_storage::Record::State) in a log that begins after that index.
+    /// The [`Record::State`](crate::Record::State) in a log that begins after that index.
     pub state: Option<Bytes>,
 }
 
@@ -113,11 +113,7 @@ pub trait EngineDriver: Send + Sync + 'static {
     /// # Errors
     ///
     /// The stored data does not belong to this driver.
-    fn take_for_decided(
-        &self,
-        node: NodeId,
-        log: &mut quorate_storage::Recovered,
-    ) -> Result<(), String> {
+    fn take_for_decided(&self, node: NodeId, log: &mut crate::Recovered) -> Result<(), String> {
         let _ = (node, log);
         Ok(())
     }

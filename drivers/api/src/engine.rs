@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{DecidedBatch, Membership, NodeId, Voting};
-use quorate_storage::{Body, Index};
 
 use crate::input::Input;
 use crate::inspector::Inspector;
 use crate::output::{Output, Placed};
 use crate::retained_log::RetainedLog;
 use crate::status::EngineStatus;
+use crate::{Body, Index};
 
 /// Monotonic time, which engines only compare and subtract. It is neither wall time nor log time,
 /// which is stored in batches.

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{LogTime, MemberChange, NodeId};
-use quorate_storage::{Entry, Index, Seal, Seq};
 use serde::{Deserialize, Serialize};
 
 use crate::batch::StateHash;
 use crate::message::Message;
+use crate::{Entry, Index, Seal, Seq};
 
 /// An event that the host passes to an engine.
 #[derive(Clone, Debug)]

@@ -39,10 +39,6 @@
 //! - **R10** [`Input::Checked`] arrives only after all entries below the candidate's index have
 //!   been applied.
 //! - **R11** The put of a body precedes the notes that vote for that body.
-//!
-//! [`Seq`]: quorate_storage::Seq
-//! [`Seal`]: quorate_storage::Seal
-//! [`Record::Trim`]: quorate_storage::Record::Trim
 
 pub mod codec;
 #[doc(hidden)]
@@ -61,6 +57,7 @@ mod legacy;
 mod message;
 mod output;
 mod protocol_version;
+mod record;
 mod retained_log;
 mod status;
 
@@ -75,5 +72,6 @@ pub use inspector::Inspector;
 pub use message::Message;
 pub use output::{Deliver, Delivery, LogWrite, Outgoing, Output, Placed, ReadAnswer};
 pub use protocol_version::ProtocolVersion;
+pub use record::{Body, Entry, Index, Record, Recovered, Seal, Seq, Tag};
 pub use retained_log::RetainedLog;
 pub use status::EngineStatus;

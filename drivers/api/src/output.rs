@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{AdminError, LogTime, Member, NodeId};
-use quorate_storage::{Entry, Index, Record, Seq, Tag};
 
 use crate::input::{ReadId, TimerId};
 use crate::message::Message;
+use crate::{Entry, Index, Record, Seq, Tag};
 
 /// The output of one turn. The host drains it after [`Engine::settle`](crate::Engine::settle).
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_storage::{Index, Tag};
+use crate::{Index, Tag};
 
 /// The entries that a starting node has kept, although its checkpoint covers them.
 #[derive(Clone, Copy)]

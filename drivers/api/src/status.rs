@@ -1,7 +1,8 @@
 //! The status that an engine reports.
 
 use quorate_replicator::{NodeId, PeerStatus, Role};
-use quorate_storage::Index;
+
+use crate::Index;
 
 /// An engine's view of its group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_driver_api::{
-    Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Founding, Inherited, Input, Now,
-    Opening, Output, Placed, ReadAnswer,
+    Body, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Entry, Founding, Index,
+    Inherited, Input, Now, Opening, Output, Placed, ReadAnswer, Record, Seq, Tag,
 };
-use quorate_replicator::planted;
-use quorate_replicator::{AdminError, Capabilities, Capability, NodeId, Role, Tolerance};
-use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
+use quorate_replicator::{AdminError, Capabilities, Capability, NodeId, Role, Tolerance, planted};
 
 use crate::LocalConfig;
 

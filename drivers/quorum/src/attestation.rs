@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_certificate::{ChainId, Signature, VALIDATORS_MAX, checkpoint_bytes};
+use quorate_driver_api::Seal;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
-use quorate_storage::Seal;
 
 use crate::mark::Mark;
 use crate::signature;

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
+use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output, Recovered};
 use quorate_replicator::{Capabilities, Capability, NodeId, Tolerance};
-use quorate_storage::Recovered;
 
 use crate::config::QuorumConfig;
 use crate::engine::inheriting;

@@ -47,11 +47,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_certificate::{FaultModel, ValueId};
 use quorate_driver_api::{
-    Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Output, Placed, RetainedLog,
-    TimerId,
+    Body, Demand, Engine, EngineStatus, Index, Input, Inspector, Message, Now, Output, Placed,
+    Record, RetainedLog, Tag, TimerId,
 };
 use quorate_replicator::{DecidedBatch, LogTime, NodeId, Voting, planted};
-use quorate_storage::{Body, Index, Record, Tag};
 
 use self::absent::Absent;
 use self::catch_up::CatchUp;

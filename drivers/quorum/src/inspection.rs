@@ -9,9 +9,8 @@ use quorate_certificate::{
     Certificate, ChainId, ChangeProposal, Evidence, FaultModel, Genesis, Signature, Validator,
     ValidatorSet, verify_header_by,
 };
-use quorate_driver_api::{Inspector, Message};
+use quorate_driver_api::{Body, Inspector, Message};
 use quorate_replicator::{Frame, NodeId, Signer};
-use quorate_storage::Body;
 
 use crate::calls::Calls;
 use crate::keys::SignatureCache;

@@ -8,11 +8,9 @@ use quorate_certificate::{
     Certificate, ChainId, Decided, Genesis, HEADER_BYTES, Header, HistoryError, RECORD_BYTES_MAX,
     SIGNATURE_BYTES_MAX, VALIDATORS_MAX, ValidatorHistory, ValidatorSet, ValueId,
 };
-use quorate_driver_api::StateHash;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
-use quorate_replicator::DecidedBatch;
-use quorate_replicator::planted;
-use quorate_storage::Index;
+use quorate_driver_api::{Index, StateHash};
+use quorate_replicator::{DecidedBatch, planted};
 
 /// First byte of a mark that follows a decided height.
 const VERSION: u8 = 2;

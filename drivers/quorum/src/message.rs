@@ -15,10 +15,9 @@ use quorate_certificate::{
     BodyKind, ChainId, ChangeProposal, HEADER_BYTES, Header, Signature, VALIDATORS_MAX, ValueId,
     body_hash,
 };
-use quorate_driver_api::Message;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
+use quorate_driver_api::{Body, Message};
 use quorate_replicator::LogTime;
-use quorate_storage::Body;
 
 use crate::mark::PROOF_BYTES_MAX;
 use crate::signature;

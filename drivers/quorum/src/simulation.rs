@@ -7,9 +7,8 @@ use bytes::Bytes;
 use quorate_certificate::{
     CallKey, Certificate, ChainId, Header, SigningKey, ValidatorSet, ValueId,
 };
-use quorate_driver_api::Message;
+use quorate_driver_api::{Body, Message, Seal};
 use quorate_replicator::{GroupStatus, LogTime, Signer};
-use quorate_storage::{Body, Seal};
 
 use crate::engine::voting_status::UNCONFIRMED;
 use crate::keys::SignatureCache;

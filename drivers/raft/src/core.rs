@@ -36,8 +36,8 @@ mod store;
 mod wire;
 mod writes;
 
+use quorate_driver_api::{Entry, Index, Seq};
 use quorate_replicator::planted;
-use quorate_storage::{Entry, Index, Seq};
 pub(crate) use raft::eraftpb::Message as CoreMessage;
 use raft::eraftpb::{HardState, Message};
 use raft::{Config, RawNode, StateRole};

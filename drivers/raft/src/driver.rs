@@ -1,8 +1,7 @@
 //! The factory of Raft engines.
 
-use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
+use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output, Recovered};
 use quorate_replicator::{Capabilities, Capability, NodeId, Tolerance};
-use quorate_storage::Recovered;
 
 use crate::config::RaftConfig;
 use crate::engine::RaftEngine;

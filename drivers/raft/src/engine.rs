@@ -12,10 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_driver_api::codec::Reader;
 use quorate_driver_api::{
-    Admin, Demand, Engine, EngineStatus, Input, Message, Now, Opening, Output, Placed, RetainedLog,
+    Admin, Body, Demand, Engine, EngineStatus, Index, Input, Message, Now, Opening, Output, Placed,
+    RetainedLog,
 };
 use quorate_replicator::{Membership, NodeId, planted};
-use quorate_storage::{Body, Index};
 
 use crate::admin::AdminRequests;
 use crate::config::RaftConfig;

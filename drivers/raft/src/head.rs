@@ -8,8 +8,8 @@
 //! ```
 
 use bytes::Bytes;
+use quorate_driver_api::Index;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
-use quorate_storage::Index;
 
 use crate::hello::Hello;
 use crate::membership::{Incarnation, NUMBER_MAX, RaftId};

@@ -2,9 +2,9 @@
 //!
 //! Nodes use hellos to found a group, to identify a joining node, and to report a removal.
 
+use quorate_driver_api::Index;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::NodeId;
-use quorate_storage::Index;
 
 use crate::membership::{Founder, Incarnation, MEMBERS_MAX, NUMBER_MAX, RaftId};
 use crate::state_record::{read_founders, write_founders};

@@ -1,9 +1,8 @@
 //! Addresses and encodes the core's output, in as few messages per peer as possible.
 
 use bytes::Bytes;
-use quorate_driver_api::{Message, Outgoing, Output};
+use quorate_driver_api::{Index, Message, Outgoing, Output, Seq};
 use quorate_replicator::NodeId;
-use quorate_storage::{Index, Seq};
 
 use crate::core::{Core, CoreMessage, Summary, is_urgent, summarize, write_message};
 use crate::head::{Envelope, MESSAGES_MAX, SnapshotHeader};

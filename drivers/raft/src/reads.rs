@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 
-use quorate_driver_api::{Output, ReadAnswer, ReadId};
+use quorate_driver_api::{Index, Output, ReadAnswer, ReadId};
 use quorate_replicator::planted;
-use quorate_storage::Index;
 
 use crate::core::Core;
 use crate::membership::RaftId;

@@ -12,9 +12,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_driver_api::{Now, Output};
+use quorate_driver_api::{Index, Now, Output};
 use quorate_replicator::{NodeId, planted};
-use quorate_storage::Index;
 
 use crate::core::{Core, CoreMessage, Summary, summarize};
 use crate::membership::{MemberEntry, RaftId};

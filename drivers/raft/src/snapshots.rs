@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_storage::Index;
+use quorate_driver_api::Index;
 
 use crate::head::{Envelope, Head};
 use crate::membership::{Mark, NUMBER_MAX, RaftId};

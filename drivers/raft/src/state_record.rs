@@ -1,8 +1,8 @@
 //! The state record in the log: term, vote, commit index and identity.
 
 use bytes::Bytes;
+use quorate_driver_api::Index;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
-use quorate_storage::Index;
 
 use crate::membership::{Founder, MEMBERS_MAX, NUMBER_MAX, RaftId};
 

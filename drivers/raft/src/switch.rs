@@ -1,8 +1,7 @@
 //! Support for `quorate driver switch`, which hands a node's state from one driver to another.
 
-use quorate_driver_api::{Founding, Inherited};
+use quorate_driver_api::{Founding, Inherited, Recovered};
 use quorate_replicator::NodeId;
-use quorate_storage::Recovered;
 
 use crate::core::Core;
 use crate::errors::{format_nodes, unreadable};

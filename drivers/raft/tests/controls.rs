@@ -6,12 +6,12 @@ use std::time::Duration;
 use quorate_conformance::EngineFactory;
 use quorate_conformance::engine::engine;
 use quorate_driver_api::{
-    Demand, Engine, EngineDriver, EngineStatus, Input, Now, Opening, Output, Placed, ReadAnswer,
+    Body, Demand, Engine, EngineDriver, EngineStatus, Index, Input, Now, Opening, Output, Placed,
+    ReadAnswer,
 };
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_engine::panic_message;
 use quorate_replicator::Capabilities;
-use quorate_storage::{Body, Index};
 
 /// The injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use quorate_replicator::{
     BackupCheckpoint, BackupChunk, BackupGroup, BackupPart, BackupSourceError, GroupId, Position,
 };
-use quorate_storage::{Entry, Group, Index, LogError, LogReader, PairReader, Pin};
+use quorate_storage::{Entry, Index, LogError, LogReader, PairReader, Pin};
 
 use super::chunk::ChunkBuilder;
 use super::cut::Cut;
@@ -108,7 +108,7 @@ impl LogRange {
         let (group, end) = (self.group, self.cut.position.index + 1);
         let (mut builder, mut first) = (ChunkBuilder::default(), self.next);
         'chunk: while self.next < end {
-            let entries = match log.read(Group::new(group.number()), self.next..end, READ_BYTES) {
+            let entries = match log.read(group, self.next..end, READ_BYTES) {
                 Ok(entries) if !entries.is_empty() => entries,
                 Ok(_) => return Err(self.missing()),
                 // A part of the optional log is of no use, since it continues no earlier backup.

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 
 use quorate_driver_api::LogWrite;
-use quorate_storage::{Group, LogError, Record, Seq};
+use quorate_replicator::GroupId;
+use quorate_storage::{LogError, Record, Seq};
 
 /// Pending log writes of all groups of a node, bounded by the engines' windows.
 #[derive(Debug)]
@@ -45,7 +46,7 @@ impl Backlog {
     /// The log has failed.
     pub fn give(
         &mut self,
-        mut submit: impl FnMut(Group, Vec<(Seq, bool, Record)>) -> Result<(), LogError>,
+        mut submit: impl FnMut(GroupId, Vec<(Seq, bool, Record)>) -> Result<(), LogError>,
     ) -> Result<(), LogError> {
         self.disk_full = false;
         let mut next = 0;
@@ -53,7 +54,7 @@ impl Backlog {
             let backlog = &mut self.groups[group];
             let writes = backlog.iter().map(|it| (it.seq, it.flush, it.record.clone())).collect();
             let number = u32::try_from(group).expect("group numbers fit in 32 bits");
-            match submit(Group::new(number), writes) {
+            match submit(GroupId::new(number), writes) {
                 Ok(()) => {
                     backlog.clear();
                     self.waiting.remove(next);

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_engine::RecoveredCheckpoint;
-use quorate_replicator::CheckpointReader;
+use quorate_replicator::{CheckpointReader, GroupId};
 use quorate_storage::{
-    CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, Disk, Group, Keep, SimDisk,
+    CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, Disk, Keep, SimDisk,
 };
 
 const FILE: &str = "checkpoint/g0.redb";
 
 fn open(disk: &SimDisk, mode: CheckpointMode) -> CheckpointStore {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    CheckpointStore::open(disk, Group::new(0), mode, 1 << 20).unwrap()
+    CheckpointStore::open(disk, GroupId::new(0), mode, 1 << 20).unwrap()
 }
 
 fn read(from: &mut dyn CheckpointReader) -> Result<usize, String> {

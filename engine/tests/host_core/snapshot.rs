@@ -12,7 +12,7 @@ use quorate_replicator::limits::BULK_HEAD_BYTES_MAX;
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{
     Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite,
-    Disk, Group, Keep, MemoryDisk, Pin, SimDisk,
+    Disk, Keep, MemoryDisk, Pin, SimDisk,
 };
 
 const GROUP: GroupId = GroupId::new(3);
@@ -26,7 +26,7 @@ fn store() -> CheckpointStore {
 }
 
 fn store_on(disk: Arc<dyn Disk>) -> CheckpointStore {
-    CheckpointStore::open(disk, Group::new(3), CheckpointMode::Create, 1 << 20).unwrap()
+    CheckpointStore::open(disk, GroupId::new(3), CheckpointMode::Create, 1 << 20).unwrap()
 }
 
 /// A store with one checkpoint.

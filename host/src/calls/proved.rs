@@ -1,7 +1,7 @@
 //! Reads decided batches and their proofs from the log, for callers that do not trust this node.
 
 use quorate_replicator::{DecidedBatch, GroupId, ReadError};
-use quorate_storage::{Body, Group, Index, LogReader};
+use quorate_storage::{Body, Index, LogReader};
 
 /// Returns the batch at `index` with its proof.
 pub(crate) fn read(
@@ -10,7 +10,7 @@ pub(crate) fn read(
     index: Index,
 ) -> Result<DecidedBatch, ReadError> {
     let no_proof = |reason| ReadError::NoProof { reason };
-    let read = reader.read(Group::new(group.number()), index..index + 1, usize::MAX);
+    let read = reader.read(group, index..index + 1, usize::MAX);
     let found = read.map_err(|error| no_proof(error.to_string()))?.pop();
     let (entry, proof) = found.filter(|(_, proof)| !proof.is_empty()).ok_or_else(|| {
         no_proof(format!("the log has no proof for index {index}; ask another node"))

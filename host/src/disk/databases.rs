@@ -9,7 +9,7 @@ use quorate_engine::{
     GroupStores, RecoveredCheckpoint, Stamp, Stores, catch_panic, install_export,
 };
 use quorate_replicator::{Env, GroupId, OpenError, StateMachine};
-use quorate_storage::{CheckpointMode, CheckpointStore, DataMode, Group, RealDisk};
+use quorate_storage::{CheckpointMode, CheckpointStore, DataMode, RealDisk};
 
 use crate::HostConfig;
 use crate::disk::files;
@@ -35,7 +35,7 @@ pub(crate) fn open_stopped(
         machines.extend((1..config.all_groups()).map(GroupId::new).map(make));
     }
     let (mut stores, databases) = files::open(driver, config, env, name, &mut machines, purpose)?;
-    let groups = (0..).map(Group::new).zip(&mut stores.groups);
+    let groups = (0..).map(GroupId::new).zip(&mut stores.groups);
     for (((group, stored), database), mut machine) in groups.zip(databases).zip(machines) {
         let own = &stored.checkpoints;
         if database.awaits_install(own)? {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::{OpenDatabase, Stores, StoresConfig};
-use quorate_replicator::{Durability, Env, OpenError, SessionId, StateMachine, limits};
+use quorate_replicator::{Durability, Env, GroupId, OpenError, SessionId, StateMachine, limits};
 use quorate_storage::{
-    DataDir, DataMode, Disk, Group, Health, Identity, Log, LogError, LogThread, MemoryDisk,
-    OnDurable, OnFlush, RealDisk, Record, Seq,
+    DataDir, DataMode, Disk, Health, Identity, Log, LogError, LogThread, MemoryDisk, OnDurable,
+    OnFlush, RealDisk, Record, Seq,
 };
 
 use crate::HostConfig;
@@ -269,7 +269,7 @@ impl LogSide {
 
     pub(crate) fn try_submit(
         &mut self,
-        group: Group,
+        group: GroupId,
         writes: Vec<(Seq, bool, Record)>,
     ) -> Result<(), LogError> {
         match self {

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use quorate_engine::engine::LogWrite;
 use quorate_engine::{SpaceDemand, Urgency};
-use quorate_replicator::{LogHolder, SpaceMetrics};
+use quorate_replicator::{GroupId, LogHolder, SpaceMetrics};
 use quorate_storage::{
-    Body, CheckpointStore, Disk, Entry, Group, LogLimit, LogSpace, Record, SECTOR_BYTES,
+    Body, CheckpointStore, Disk, Entry, LogLimit, LogSpace, Record, SECTOR_BYTES,
 };
 
 use self::policy::{Actions, Demand, Volume};
@@ -197,7 +197,7 @@ impl Room {
             demand
         };
         let demands = Vec::from_iter(cores.enumerate().map(demand));
-        let shares = |group: usize| self.log.shares(Group::new(group as u32));
+        let shares = |group: usize| self.log.shares(GroupId::new(group as u32));
         self.actions = policy::decide(&self.volume, &demands, shares);
         self.actions.counts_pages &= !self.has_databases;
         self.actions.allows_rewrites &= !self.has_databases;

@@ -8,7 +8,7 @@ use quorate_engine::{
     GroupStores, HandOver, HostCore, Note, OtherOutcomes, RecoveredCheckpoint, ReplayReplica,
 };
 use quorate_replicator::{GroupId, OpenError, Position};
-use quorate_storage::{DataDir, Group, LogReader};
+use quorate_storage::{DataDir, LogReader};
 
 use crate::disk::databases::open_copy;
 use crate::disk::edits::{self, Edits, Found};
@@ -42,7 +42,7 @@ impl Offline<'_> {
         skip: &[Position],
     ) -> Result<Forked, OpenError> {
         let is_empty = |(number, stored): (u32, &GroupStores)| {
-            stored.checkpoints.latest().is_none() && log.last(Group::new(number)) == 0
+            stored.checkpoints.latest().is_none() && log.last(GroupId::new(number)) == 0
         };
         if let Some(damage) = damage.as_ref().filter(|_| (0..).zip(&groups).all(is_empty)) {
             return Err(corrupt(format!(
@@ -62,7 +62,7 @@ impl Offline<'_> {
         let (states, edits) = 'replay: loop {
             let (mut states, mut edits) = (Vec::new(), Vec::new());
             for ((number, stored), mut machine) in (0..).zip(&groups).zip(self.machines(true)?) {
-                let (group, last) = (GroupId::new(number), log.last(Group::new(number)));
+                let (group, last) = (GroupId::new(number), log.last(GroupId::new(number)));
                 let is_behind = stored.checkpoints.latest().is_some_and(|it| it.index > last);
                 if is_behind || (damage.is_some() && last == 0) {
                     let mut checkpoint = open_copy(group, &mut *machine, stored.checkpoint()?)?;

@@ -9,7 +9,7 @@ use quorate_engine::{
     ReplayReplica, Stores,
 };
 use quorate_replicator::{Env, GroupId, MonotonicClock, OpenError};
-use quorate_storage::{Body, DataMode, Entry, Group, LogReader};
+use quorate_storage::{Body, DataMode, Entry, LogReader};
 
 use crate::HostConfig;
 use crate::disk::databases::{MakeMachine, open_copy, open_stopped};
@@ -197,7 +197,7 @@ struct GroupLog<'a> {
 
 impl<'a> GroupLog<'a> {
     fn scan(group: GroupId, reader: &'a LogReader, own: &GroupStores) -> Result<Self, OpenError> {
-        let (first, last) = (own.recovered.first.max(1), reader.last(Group::new(group.number())));
+        let (first, last) = (own.recovered.first.max(1), reader.last(group));
         let mut log = Self { group, reader, first, last, recorded: RecordedHashes::default() };
         let (mut next, mut has_proofs) = (first, false);
         while next <= log.last {
@@ -223,7 +223,7 @@ impl<'a> GroupLog<'a> {
 
     /// Returns one or more entries from `next` on, each with whether it has a proof.
     fn read(&self, next: u64) -> Result<impl Iterator<Item = (Entry, bool)> + use<>, OpenError> {
-        let (group, last) = (Group::new(self.group.number()), self.last);
+        let (group, last) = (GroupId::new(self.group.number()), self.last);
         let entries = self.reader.read(group, next..last + 1, READ_BYTES).map_err(corrupt)?;
         if entries.is_empty() {
             return Err(corrupt(format!("log entry {next} is missing; the log ends at {last}")));

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use quorate_engine::Note;
 use quorate_replicator::{Capability, GroupId, OpenError};
-use quorate_storage::{DataDir, DataDirError, DataMode, Disk as _, Group, RealDisk};
+use quorate_storage::{DataDir, DataDirError, DataMode, Disk as _, RealDisk};
 
 use crate::disk::notes::Notes;
 use crate::offline::Offline;
@@ -152,7 +152,7 @@ impl<'a> StoppedNode<'a> {
         let target = RealDisk::new(&aside);
         target.create_dir_all("")?;
         for group in groups {
-            self.directory.copy_checkpoint(Group::new(group.number()), &target)?;
+            self.directory.copy_checkpoint(group, &target)?;
             self.notes.copy_in(&aside).write(*group, &self.notes.read(*group)?)?;
             move_database(*group, &self.path.join("database"), &aside)?;
             self.notes.give_up_state(*group)?;

@@ -19,15 +19,14 @@ use quorate_replicator::{
     GroupId, LogTime, NodeId, OpenError, Position, SessionId, StateMachine, Timeline,
 };
 use quorate_storage::{
-    Changes, CheckpointMeta, CheckpointMode, CheckpointStore, DataDir, DataDirError, Group,
-    Identity, RealDisk,
+    Changes, CheckpointMeta, CheckpointMode, CheckpointStore, DataDir, DataDirError, Identity,
+    RealDisk,
 };
 
 use crate::disk::databases::open_copy;
 use crate::disk::edits::{Edits, Found};
-use crate::offline::consent;
 use crate::offline::switch::SwitchError;
-use crate::offline::{Offline, corrupt, unreplayable};
+use crate::offline::{Offline, consent, corrupt, unreplayable};
 
 /// The data from which a directory is restored.
 pub struct RestoreInput<'a> {
@@ -200,7 +199,7 @@ impl Offline<'_> {
             return Ok(ReplayReplica::new(group, machine, None)?);
         };
         let failed = |error| self.unusable(&error);
-        let (number, cache) = (Group::new(group.number()), self.config.checkpoint_cache_bytes);
+        let (number, cache) = (group, self.config.checkpoint_cache_bytes);
         let store = CheckpointStore::open(directory.disk(), number, CheckpointMode::Create, cache)
             .map_err(failed)?;
         let mut stage = store.stage().map_err(failed)?;

@@ -15,10 +15,9 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
+use std::{fmt, fs, io};
 
 use quorate_engine::{
     GroupStores, HandOver, HandOverError, Inheritance, Note, Stores, StoresConfig, catch_panic,
@@ -29,7 +28,7 @@ use quorate_replicator::{
     StateMachine, into_error,
 };
 use quorate_storage::{
-    CheckpointMode, CheckpointStore, DataDir, DataMode, Disk as _, Group, Identity, RealDisk,
+    CheckpointMode, CheckpointStore, DataDir, DataMode, Disk as _, Identity, RealDisk,
 };
 use thiserror::Error;
 
@@ -40,9 +39,8 @@ use crate::disk::edits::{Edits, Found, copy, replayed};
 use crate::disk::files::Purpose;
 use crate::disk::generated_key;
 use crate::disk::notes::Notes;
-use crate::offline::consent;
 use crate::offline::recovery::{Forked, check_all_used};
-use crate::offline::{Offline, turn, unreplayable};
+use crate::offline::{Offline, consent, turn, unreplayable};
 
 /// The identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -479,7 +477,7 @@ impl Offline<'_> {
         let (mut jobs, mut expected) = (Vec::new(), Vec::new());
         let opened = begun.open_log(self.config.log.clone(), 0, BTreeMap::new());
         let (mut log, _) = opened.map_err(|error| failed("create a new log", &error))?;
-        for (group, mut left) in (0..).map(Group::new).zip(left) {
+        for (group, mut left) in (0..).map(GroupId::new).zip(left) {
             let missing = left.missing.take();
             expected.push((left.state, missing, std::mem::take(&mut left.left_behind)));
             let export = left.take_export();

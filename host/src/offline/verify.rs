@@ -6,7 +6,7 @@ use quorate_engine::{
     DecodedBatch, Effects, GroupStores, HISTORY_ADVICE, RecoveredCheckpoint, Start, Stores,
 };
 use quorate_replicator::{GroupId, GroupStatus, NodeId, OpenError};
-use quorate_storage::{Body, DataMode, Entry, Group, LogReader, Recovered};
+use quorate_storage::{Body, DataMode, Entry, LogReader, Recovered};
 
 use crate::disk::damage::opening;
 use crate::disk::databases::open_copy;
@@ -54,7 +54,11 @@ pub struct VerifyReport {
 }
 
 /// Reads and decodes every log entry. Returns the entries and the number of frames in them.
-fn read_all(reader: &LogReader, group: Group, first: u64) -> Result<(Vec<Entry>, u64), OpenError> {
+fn read_all(
+    reader: &LogReader,
+    group: GroupId,
+    first: u64,
+) -> Result<(Vec<Entry>, u64), OpenError> {
     let last = reader.last(group);
     let (mut entries, mut frames, mut next) = (Vec::new(), 0, first);
     while next <= last {
@@ -109,7 +113,7 @@ impl Offline<'_> {
         let recovered = stored.recovered.clone();
         let checkpoint = stored.checkpoints.latest();
         let log_first = recovered.first.max(1);
-        let (entries, log_frames) = read_all(reader, Group::new(group.number()), log_first)?;
+        let (entries, log_frames) = read_all(reader, group, log_first)?;
         let log_entries = entries.len() as u64;
         let from_genesis = log_first == 1;
         // The checkpoint was derived from the log, so the log alone must give the same history.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_engine::{Fetch, FetchFor, Fetched};
-use quorate_storage::{Group, Index};
+use quorate_replicator::GroupId;
+use quorate_storage::Index;
 
 use super::Rounds;
 
@@ -12,7 +13,7 @@ use super::Rounds;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Rounds {
-    pub(super) fn drop_unreadable(&mut self, now: Duration, last: BTreeMap<Group, Index>) {
+    pub(super) fn drop_unreadable(&mut self, now: Duration, last: BTreeMap<GroupId, Index>) {
         for (group, index) in last {
             self.groups[group.number() as usize].core.drop_log_through(index);
             self.schedule.wake(group.number() as usize);

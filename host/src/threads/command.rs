@@ -10,10 +10,10 @@ use quorate_engine::{
     RecoveredCheckpoint, SubscriptionId,
 };
 use quorate_replicator::{
-    AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, HistoryId, NodeId,
-    Position, ProposeError, ReadError, Router, Scope, ShardKey,
+    AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, GroupId, HistoryId,
+    NodeId, Position, ProposeError, ReadError, Router, Scope, ShardKey,
 };
-use quorate_storage::{Group, Index, LogReader, Seal, Seq};
+use quorate_storage::{Index, LogReader, Seal, Seq};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::disk::room::Sample;
@@ -42,7 +42,7 @@ pub(crate) enum Command {
     PeerTrouble(NodeId, Trouble),
     LogFailed(quorate_storage::LogError),
     /// Flushes the log, and trims each of these groups past its unreadable entry.
-    MaintainLog(BTreeMap<Group, Index>),
+    MaintainLog(BTreeMap<GroupId, Index>),
     /// A log read for the group with this index has hit an unreadable entry.
     FetchDamaged(usize, Fetch),
     /// The room on the disk has changed.
@@ -103,7 +103,7 @@ pub(crate) enum ForGroup {
     CheckpointRejected(String),
     CheckpointSuperseded,
     /// The newest checkpoint and the log, for a core that rewinds.
-    Rewind(Result<Option<Box<RecoveredCheckpoint>>, String>, Group, LogReader),
+    Rewind(Result<Option<Box<RecoveredCheckpoint>>, String>, GroupId, LogReader),
     Compare(Duration, oneshot::Sender<AdminAnswer>),
     Confirm(Duration, oneshot::Sender<AdminAnswer>),
     Checkpointed(u64, Result<(), String>),

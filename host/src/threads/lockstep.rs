@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use quorate_replicator::{Durability, Env};
-use quorate_storage::{Disk, Group, Health, Log, LogError, LogFeed, LogQueue, Record, Seq};
+use quorate_replicator::{Durability, Env, GroupId};
+use quorate_storage::{Disk, Health, Log, LogError, LogFeed, LogQueue, Record, Seq};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, sleep};
 
@@ -58,7 +58,7 @@ impl SteppedLog {
 
     pub(crate) fn submit(
         &mut self,
-        group: Group,
+        group: GroupId,
         writes: Vec<(Seq, bool, Record)>,
     ) -> Result<(), LogError> {
         if self.is_syncing() {
@@ -105,7 +105,7 @@ impl SteppedLog {
     }
 
     /// Ends the flush if it is due, and returns the writes that have become durable.
-    pub(crate) fn flush(&mut self, now: Duration) -> Result<Vec<(Group, Seq)>, LogError> {
+    pub(crate) fn flush(&mut self, now: Duration) -> Result<Vec<(GroupId, Seq)>, LogError> {
         let mut durable = Vec::new();
         if self.flush_ends_at().is_some_and(|at| at <= now) {
             self.flush = None;

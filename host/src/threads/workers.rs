@@ -16,7 +16,7 @@ use quorate_engine::{
 use quorate_replicator::own_disk::Export;
 use quorate_replicator::{Backoff, GroupId};
 use quorate_storage::{
-    CheckpointError, CheckpointStore, CheckpointWrite, Group, Index, LogError, LogReader,
+    CheckpointError, CheckpointStore, CheckpointWrite, Index, LogError, LogReader,
 };
 
 use crate::peers::snapshots::Snapshots;
@@ -278,7 +278,7 @@ impl Checkpoints {
                 self.carried.remove(&group);
                 let pin = contained(|| self.stores[group].pin());
                 let checkpoint = pin.map(|pin| pin.map(RecoveredCheckpoint::new).map(Box::new));
-                let number = Group::new(u32::try_from(group).expect("a group index fits in u32"));
+                let number = GroupId::new(u32::try_from(group).expect("a group index fits in u32"));
                 self.report(group, ForGroup::Rewind(checkpoint, number, self.reader.clone()));
             }
             CheckpointWork::Install(group, index) => {
@@ -384,7 +384,7 @@ pub(crate) fn fetches(
             let fetched = ForGroup::Fetched(fetch.reader, read);
             return inbox.report_to_thread(Command::Group(group_index, fetched));
         }
-        let group = Group::new(u32::try_from(group_index).expect("a group index fits in u32"));
+        let group = GroupId::new(u32::try_from(group_index).expect("a group index fits in u32"));
         let first = fetch.range.start;
         let read = || match reader.read(group, fetch.range.clone(), fetch.bytes_max) {
             Ok(entries) => Ok(Some(Fetched::Entries(entries))),
@@ -447,11 +447,11 @@ mod tests {
 
     fn open_store(disk: &SimDisk) -> Arc<CheckpointStore> {
         let (disk, mode) = (Arc::new(disk.clone()), CheckpointMode::Create);
-        Arc::new(CheckpointStore::open(disk, Group::new(0), mode, 1 << 20).unwrap())
+        Arc::new(CheckpointStore::open(disk, GroupId::new(0), mode, 1 << 20).unwrap())
     }
 
     fn file_bytes(disk: &SimDisk) -> u64 {
-        CheckpointStore::file_bytes(disk, Group::new(0)).unwrap()
+        CheckpointStore::file_bytes(disk, GroupId::new(0)).unwrap()
     }
 
     /// Returns a checkpoint that keeps the first `kept` of 400 large pairs, and removes the others.

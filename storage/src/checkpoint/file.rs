@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use quorate_replicator::GroupId;
 use redb::{Builder, ReadableDatabase, ReadableTable as _};
 
 use super::backend::{FileBackend, OverlayBackend};
@@ -14,7 +15,7 @@ use super::summary::Summary;
 use super::tables::{META, META_KEY, create_tables};
 use crate::disk::{Fence, open_if_exists, remove_if_exists};
 use crate::layout::{CHECKPOINT_DIR, CHECKPOINT_SUFFIX};
-use crate::{Disk, DiskFile, Group, OpenMode};
+use crate::{Disk, DiskFile, OpenMode};
 
 /// The progress that a repair by redb reports once all checksums have matched.
 const PROGRESS_AFTER_CHECKSUMS: f64 = 0.6;
@@ -37,7 +38,7 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    pub(super) fn new(group: Group) -> Self {
+    pub(super) fn new(group: GroupId) -> Self {
         let path = |suffix: &str| format!("{CHECKPOINT_DIR}/g{}{suffix}", group.number());
         Self { file: path(CHECKPOINT_SUFFIX), new: path(".new"), stage: path(".stage") }
     }

@@ -135,13 +135,14 @@ mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
+    use quorate_replicator::GroupId;
 
     use super::*;
-    use crate::{CheckpointMeta, CheckpointMode, CheckpointWrite, Group, Keep, SimDisk};
+    use crate::{CheckpointMeta, CheckpointMode, CheckpointWrite, Keep, SimDisk};
 
     fn open(disk: &SimDisk) -> CheckpointStore {
         let (disk, mode) = (Arc::new(disk.clone()), CheckpointMode::Create);
-        CheckpointStore::open(disk, Group::new(0), mode, 1 << 20).unwrap()
+        CheckpointStore::open(disk, GroupId::new(0), mode, 1 << 20).unwrap()
     }
 
     /// Writes these keys, and counts the pages.

@@ -12,10 +12,10 @@ use super::database::Database;
 use super::error::{CheckpointError, WRONG_PAIRS};
 use super::first_error::FirstError;
 use super::meta::{CheckpointMeta, decode_meta};
-use super::seal::{PairsHash, Seal, seal};
+use super::seal::{PairsHash, seal};
 use super::summary::Summary;
 use super::tables::{HOST, MACHINE, META, META_KEY};
-use crate::Index;
+use crate::{Index, Seal};
 
 /// One of the two tables of pairs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

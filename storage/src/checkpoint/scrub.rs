@@ -2,13 +2,15 @@
 
 use std::sync::{Arc, TryLockError, Weak};
 
+use quorate_replicator::GroupId;
+
 use super::database::Database;
 use super::error::WRONG_PAIRS;
 use super::file::{Paths, check_file, exists, open_checkpoint};
 use super::first_error::FirstError;
 use super::page_sums::PageSums;
 use super::{CheckpointError, CheckpointMode, CheckpointStore, PairReader, Pin};
-use crate::{Disk, Group, OpenMode};
+use crate::{Disk, OpenMode};
 
 /// The largest file whose redb pages a scrub checks. That check blocks new checkpoints, so the
 /// pages of a larger file are checked only when the node starts.
@@ -16,7 +18,7 @@ const PAGE_CHECK_BYTES_MAX: u64 = 16 << 20;
 
 const CACHE_BYTES: usize = 256 << 10;
 
-pub(crate) fn checkpoint_path(group: Group) -> String {
+pub(crate) fn checkpoint_path(group: GroupId) -> String {
     Paths::new(group).file
 }
 
@@ -36,14 +38,14 @@ pub(crate) struct CheckpointScan {
 
 impl CheckpointStore {
     /// Opens the checkpoint of a stopped node for reading, and checks all of it.
-    pub(crate) fn examine(disk: Arc<dyn Disk>, group: Group) -> Result<Self, CheckpointError> {
+    pub(crate) fn examine(disk: Arc<dyn Disk>, group: GroupId) -> Result<Self, CheckpointError> {
         Self::examine_file(disk, group, &checkpoint_path(group))
     }
 
     /// Like [`examine`](Self::examine), for a file at another path.
     pub(crate) fn examine_file(
         disk: Arc<dyn Disk>,
-        group: Group,
+        group: GroupId,
         path: &str,
     ) -> Result<Self, CheckpointError> {
         if exists(&*disk, path)? {

@@ -1,12 +1,7 @@
 //! Seals, which nodes compare to verify that they have the same checkpoint.
 
 use super::meta::CheckpointMeta;
-
-/// A hash of a checkpoint's replicated state: index, state metadata, history hash and all pairs.
-///
-/// A seal is collision-resistant. A [`Tally`](super::Tally) is only a sum, so an attacker who
-/// chooses the pairs can find collisions for it.
-pub type Seal = [u8; 32];
+use crate::Seal;
 
 /// Pairs are buffered up to this size, because a call per pair would cost more than the hashing.
 const BUFFER_BYTES: usize = 64 << 10;

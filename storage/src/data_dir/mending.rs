@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use quorate_replicator::{GroupId, planted};
+
 use super::coverage::{Coverage, Outline};
 use super::error::{DataDirError, disk_error};
 use super::{CHECKPOINT_DIR, DataDir, DataMode, room};
@@ -10,7 +12,7 @@ use crate::disk::open_if_exists;
 use crate::inventory::{Check, INVENTORY_DIR};
 use crate::log::ExaminedLog;
 use crate::{
-    CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, Group, Index, Log, LogConfig,
+    CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, Index, Log, LogConfig,
     LogMode, OpenMode, Opening, Recovered,
 };
 
@@ -36,14 +38,14 @@ pub struct Examination<'a> {
     log: Option<ExaminedLog>,
     checkpoints: Vec<DamagedCheckpoint>,
     /// The paths of intact checkpoints that were set aside, and that no snapshot has replaced.
-    returning: Vec<(Group, String)>,
+    returning: Vec<(GroupId, String)>,
 }
 
 /// A damaged or missing checkpoint, with what is left of its group.
 #[derive(Debug)]
 pub struct DamagedCheckpoint {
     /// The group.
-    pub group: Group,
+    pub group: GroupId,
     /// Whether a replay of the log gives the state.
     pub has_whole_log: bool,
     /// The inventory's record of the checkpoint, if the log continues it. An engine can vote with
@@ -68,7 +70,7 @@ impl DataDir {
         }
         self.check_log_end(log.durable_lsn())?;
         for number in self.coverage()?.checkpoints.into_keys() {
-            let path = checkpoint_path(Group::new(number));
+            let path = checkpoint_path(GroupId::new(number));
             let file = open_if_exists(&*self.data, &path, OpenMode::Read);
             if file.map_err(disk_error("open a checkpoint"))?.is_none() {
                 return Err(CheckpointError::Missing { path }.into());
@@ -126,8 +128,8 @@ impl DataDir {
         if !self.manifest.has_log {
             return Ok(Examination { directory: self, config, log: None, checkpoints, returning });
         }
-        let groups = || (0..self.identity().groups).map(Group::new);
-        let outline = |group: Group| coverage.checkpoints.get(&group.number());
+        let groups = || (0..self.identity().groups).map(GroupId::new);
+        let outline = |group: GroupId| coverage.checkpoints.get(&group.number());
         let stores = Vec::from_iter(groups().map(|it| CheckpointStore::examine(self.disk(), it)));
         let watermarks = stores.iter().flatten().filter_map(|it| Some(it.latest()?.log_watermark));
         let floor = |group| outline(group).map_or(Index::MAX, |it| it.index);
@@ -250,7 +252,7 @@ impl Examination<'_> {
 impl DamagedCheckpoint {
     /// Returns `None` if the checkpoint of `group` is intact, and the log continues it.
     fn find(
-        group: Group,
+        group: GroupId,
         store: Result<CheckpointStore, CheckpointError>,
         outline: Option<&Outline>,
         (last, log): (Index, Recovered),

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_replicator::GroupId;
+
 use super::error::{DataDirError, disk_error};
 use super::files::{data_numbers, data_path};
 use super::{DataDir, DataMode, Identity, has_log};
 use crate::checkpoint::checkpoint_path;
 use crate::disk::SubdirDisk;
-use crate::{CheckpointError, Disk, Group, Index, Log, LogConfig, LogMode, Opening, Recovered};
+use crate::{CheckpointError, Disk, Index, Log, LogConfig, LogMode, Opening, Recovered};
 
 impl DataDir {
     /// Opens an existing directory for writing, even if its log is missing.
@@ -49,8 +51,8 @@ impl DataDir {
     pub fn open_log_for_recovery(
         &mut self,
         config: LogConfig,
-        floors: BTreeMap<Group, Index>,
-    ) -> Result<(Log, BTreeMap<Group, Recovered>), DataDirError> {
+        floors: BTreeMap<GroupId, Index>,
+    ) -> Result<(Log, BTreeMap<GroupId, Recovered>), DataDirError> {
         let error = match self.has_lost_log()? {
             true => DataDirError::NoLog,
             false => match self.open_log(config.clone(), 0, floors.clone()) {
@@ -62,7 +64,7 @@ impl DataDir {
         let (coverage, groups) = (self.coverage()?, self.identity().groups);
         let opening =
             Opening { store: self.store(), durable_lsn: 0, floors, mode: LogMode::ReadOnly };
-        let mut lost = coverage.checkpoints.keys().copied().map(Group::new);
+        let mut lost = coverage.checkpoints.keys().copied().map(GroupId::new);
         if let Some(group) = lost.find(|group| !opening.floors.contains_key(group)) {
             return Err(CheckpointError::Missing { path: checkpoint_path(group) }.into());
         }

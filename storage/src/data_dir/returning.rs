@@ -5,17 +5,19 @@
 use std::io;
 use std::sync::Arc;
 
+use quorate_replicator::GroupId;
+
 use super::DataDir;
 use super::manifest::MANIFEST;
 use crate::checkpoint::checkpoint_path;
 use crate::set_aside::{self, parent};
-use crate::{CHECKPOINT_DIR, CheckpointStore, Group, Index};
+use crate::{CHECKPOINT_DIR, CheckpointStore, Index};
 
 impl DataDir {
     /// Returns an intact file that has the checkpoint at `index` or a later one, with its path.
     pub(super) fn find_set_aside(
         &self,
-        group: Group,
+        group: GroupId,
         index: Index,
     ) -> io::Result<Option<(String, CheckpointStore)>> {
         let path = self.set_aside().data + &checkpoint_path(group);
@@ -35,7 +37,7 @@ impl DataDir {
         }))
     }
 
-    pub(super) fn take_back(&self, group: Group, path: &str) -> io::Result<()> {
+    pub(super) fn take_back(&self, group: GroupId, path: &str) -> io::Result<()> {
         self.data.create_dir_all(CHECKPOINT_DIR)?;
         self.disk.rename(path, &(self.set_aside().data + &checkpoint_path(group)))?;
         self.data.sync_dir(CHECKPOINT_DIR)?;

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use quorate_replicator::GroupId;
+
 use super::coverage::{Coverage, Outline};
 use super::error::{DataDirError, disk_error};
 use super::manifest::{MANIFEST, Manifest, write_manifest};
@@ -11,7 +13,7 @@ use super::{CHECKPOINT_DIR, DataDir, room};
 use crate::checkpoint::{CheckpointScan, FileId, checkpoint_path};
 use crate::inventory::{Check, Content, Inventory, WATERMARK, read_file};
 use crate::log::{LogScrub, SegmentScan};
-use crate::{CheckpointError, CheckpointStore, Disk, Group, Index, LogReader, OpenMode, set_aside};
+use crate::{CheckpointError, CheckpointStore, Disk, Index, LogReader, OpenMode, set_aside};
 
 /// Checks the files of an open directory for damage. Like the log, it has no thread of its own.
 #[derive(Debug)]
@@ -26,8 +28,8 @@ pub struct Scrubber {
     recorded: Option<(u64, Coverage)>,
     /// The rest of the running scrub, the next task last.
     tasks: Vec<Task>,
-    damaged_checkpoints: BTreeMap<Group, FileId>,
-    intact: BTreeSet<Group>,
+    damaged_checkpoints: BTreeMap<GroupId, FileId>,
+    intact: BTreeSet<GroupId>,
     unreported: Vec<String>,
 }
 
@@ -37,8 +39,8 @@ enum Task {
     Item(String),
     Segment(u32),
     Blocks(SegmentScan),
-    Checkpoint(Group),
-    Pairs(Group, FileId, CheckpointScan),
+    Checkpoint(GroupId),
+    Pairs(GroupId, FileId, CheckpointScan),
     End,
 }
 
@@ -51,11 +53,11 @@ pub struct Findings {
     /// The last unreadable index of each group, or `None` if no log segment is damaged. The log's
     /// [maintenance](crate::Log::maintain) sets the damaged segments aside once each of these
     /// groups is trimmed past its index.
-    pub log: Option<BTreeMap<Group, Index>>,
+    pub log: Option<BTreeMap<GroupId, Index>>,
     /// The groups whose checkpoints need a snapshot, or [`DataDir::mend`].
-    pub checkpoints: BTreeSet<Group>,
+    pub checkpoints: BTreeSet<GroupId>,
     /// Those of them whose stores have stopped, but whose files have since proved intact.
-    pub intact: BTreeSet<Group>,
+    pub intact: BTreeSet<GroupId>,
 }
 
 impl Scrubber {
@@ -106,7 +108,7 @@ impl Scrubber {
         if checkpoints != coverage.checkpoints
             || self.log.segments().first() != Some(&coverage.log.oldest)
         {
-            let floor = |group: Group| checkpoints.get(&group.number()).map_or(0, |it| it.index);
+            let floor = |group: GroupId| checkpoints.get(&group.number()).map_or(0, |it| it.index);
             coverage = Coverage { log: self.log.coverage(floor), checkpoints };
             coverage.write(&self.inventory)?;
         }
@@ -140,7 +142,7 @@ impl Scrubber {
     /// A file cannot be checked or mended. The next call goes on with the next file.
     pub fn step(&mut self) -> Result<bool, DataDirError> {
         let Some(task) = self.tasks.pop() else {
-            let groups = (0..self.manifest.identity.groups).map(Group::new);
+            let groups = (0..self.manifest.identity.groups).map(GroupId::new);
             self.tasks.push(Task::End);
             self.tasks.extend(groups.map(Task::Checkpoint));
             self.tasks.extend(self.log.segments().into_iter().map(Task::Segment));
@@ -192,7 +194,7 @@ impl Scrubber {
 
     /// Returns the damage that is new, and that which is not mended yet.
     pub fn findings(&mut self) -> Findings {
-        for (group, store) in (0..).map(Group::new).zip(&self.checkpoints) {
+        for (group, store) in (0..).map(GroupId::new).zip(&self.checkpoints) {
             match (self.damaged_checkpoints.get(&group), store.damage()) {
                 (Some(file), None) if !store.has_file(file) => {
                     _ = self.damaged_checkpoints.remove(&group)
@@ -216,7 +218,7 @@ impl Scrubber {
     /// replaced, or `None` if no files can be created. The estimate of their size may be too low.
     pub fn room_after_replacement(&self) -> Option<u64> {
         room::check_files(&*self.data, CHECKPOINT_DIR, room::FILES_FOR_CHECKPOINT).ok()?;
-        let len = |group: &Group| self.data.open(&checkpoint_path(*group), OpenMode::Read)?.len();
+        let len = |group: &GroupId| self.data.open(&checkpoint_path(*group), OpenMode::Read)?.len();
         // A file in use has one to three times the size of a new one.
         let needed = self.damaged_checkpoints.keys().flat_map(len).sum::<u64>() / 2;
         Some(self.data.free_bytes().unwrap_or(u64::MAX).saturating_sub(needed))
@@ -227,7 +229,7 @@ impl Scrubber {
         set_aside::list(&*self.root).is_ok_and(|it| !it.is_empty())
     }
 
-    fn store(&self, group: Group) -> &CheckpointStore {
+    fn store(&self, group: GroupId) -> &CheckpointStore {
         &self.checkpoints[group.number() as usize]
     }
 
@@ -246,7 +248,7 @@ impl Scrubber {
 
     fn note(
         &mut self,
-        group: Group,
+        group: GroupId,
         file: FileId,
         error: CheckpointError,
     ) -> Result<(), DataDirError> {

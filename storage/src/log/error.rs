@@ -3,10 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
+use quorate_replicator::GroupId;
 use thiserror::Error;
 
+use crate::Index;
 use crate::disk::is_lost;
-use crate::{Group, Index};
 
 /// An error from a log operation.
 #[derive(Clone, Debug, Error)]
@@ -34,7 +35,7 @@ pub enum LogError {
         /// The byte offset in the segment.
         offset: u64,
         /// The group of the record, if known.
-        group: Option<Group>,
+        group: Option<GroupId>,
         /// A description of the problem.
         what: String,
     },
@@ -112,7 +113,7 @@ pub enum LogError {
     )]
     Gap {
         /// The group of the record.
-        group: Group,
+        group: GroupId,
         /// The index of the record.
         index: Index,
         /// The last entry of the group.

@@ -19,8 +19,9 @@
 
 use bytes::Bytes;
 use crc32fast::Hasher;
+use quorate_replicator::GroupId;
 
-use crate::{Body, Entry, Group, Index, Record, Tag};
+use crate::{Body, Entry, Index, Record, Tag};
 
 /// The format that this version writes, and the newest it reads.
 pub(crate) const VERSION: u32 = 1;
@@ -252,14 +253,14 @@ impl BlockBuilder {
         };
     }
 
-    pub(super) fn record(&mut self, group: Group, record: &Record) -> Loc {
+    pub(super) fn record(&mut self, group: GroupId, record: &Record) -> Loc {
         let loc = self.start();
         put_record(&mut self.bytes, group, record);
         self.end();
         loc
     }
 
-    pub(super) fn item(&mut self, group: Group, item: &Item) -> Loc {
+    pub(super) fn item(&mut self, group: GroupId, item: &Item) -> Loc {
         let loc = self.start();
         match item {
             Item::Record(record) => put_record(&mut self.bytes, group, record),
@@ -355,7 +356,7 @@ const KIND_TRIM: u8 = 7;
 const KIND_HEAD: u8 = 8;
 const KIND_RENEW: u8 = 9;
 
-fn put_header(bytes: &mut Vec<u8>, kind: u8, tag: u8, flags: u8, group: Group, len: usize) {
+fn put_header(bytes: &mut Vec<u8>, kind: u8, tag: u8, flags: u8, group: GroupId, len: usize) {
     let mut header = [kind, tag, flags, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     header[4..8].copy_from_slice(&group.number().to_le_bytes());
     header[8..12].copy_from_slice(&(len as u32).to_le_bytes());
@@ -371,7 +372,7 @@ fn short_tag(tag: &Tag) -> &[u8] {
     &tag.0[..len]
 }
 
-fn put_record(bytes: &mut Vec<u8>, group: Group, record: &Record) {
+fn put_record(bytes: &mut Vec<u8>, group: GroupId, record: &Record) {
     match record {
         Record::Put(entry) => {
             let tag = short_tag(&entry.tag);
@@ -491,7 +492,7 @@ pub(super) fn run_len(header: &[u8; RUN_HEADER]) -> usize {
 /// The fields of a record that can be read without decoding it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordHeader {
-    pub(super) group: Group,
+    pub(super) group: GroupId,
     /// Index and tag, if the record is an entry.
     pub(super) put: Option<(Index, Tag)>,
     /// The encoded size of the record.
@@ -516,7 +517,7 @@ impl Records {
         let rest = self.run.get(self.at..)?;
         let (header, body) = rest.split_at_checked(RECORD_HEADER)?;
         let (kind, tag_len) = (header[0], header[1] as usize);
-        let group = Group::new(u32_at(header, 4));
+        let group = GroupId::new(u32_at(header, 4));
         let body = body.get(..u32_at(header, 8) as usize)?;
         let put = (kind == KIND_PUT).then(|| put_header_of(body, tag_len, header[2])).flatten();
         let bytes = RECORD_HEADER + body.len();
@@ -544,7 +545,7 @@ fn put_header_of(body: &[u8], tag_len: usize, flags: u8) -> Option<(Index, Tag)>
 
 impl Iterator for Records {
     /// The offset in the run, the group and the record; or a description of the corruption.
-    type Item = Result<(u32, Group, Item), &'static str>;
+    type Item = Result<(u32, GroupId, Item), &'static str>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let rest = self.run.get(self.at..)?;
@@ -555,7 +556,7 @@ impl Iterator for Records {
             return Some(Err("a record header is truncated"));
         }
         let (kind, tag, flags) = (rest[0], rest[1] as usize, rest[2]);
-        let group = Group::new(u32_at(rest, 4));
+        let group = GroupId::new(u32_at(rest, 4));
         let len = u32_at(rest, 8) as usize;
         if rest.len() - RECORD_HEADER < len {
             return Some(Err("a record is longer than its run"));
@@ -653,7 +654,7 @@ mod tests {
 
     #[test]
     fn must_11_reset_marks_in_old_logs_are_skipped() {
-        let (group, mark) = (Group::new(1), [7; 40]);
+        let (group, mark) = (GroupId::new(1), [7; 40]);
         let mut run = Vec::new();
         put_header(&mut run, KIND_RESET, 0, 0, group, 8 + mark.len());
         run.extend_from_slice(&4_u64.to_le_bytes());
@@ -675,7 +676,7 @@ mod tests {
         let store = [7; 16];
         let mut builder = BlockBuilder::default();
         builder.begin(Vec::new(), seed(&store, 3), 3, 1024);
-        builder.record(Group::new(1), &Record::State(Bytes::from_static(b"state")));
+        builder.record(GroupId::new(1), &Record::State(Bytes::from_static(b"state")));
         let (header, bytes) = builder.finish(BlockKind::Data, 9, 3, 5);
         let payload = &bytes[BLOCK_HEADER..BLOCK_HEADER + header.len as usize];
         assert_eq!(BlockHeader::decode(seed(&store, 3), 1024, &bytes), Some(header.clone()));

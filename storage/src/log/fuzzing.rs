@@ -1,9 +1,10 @@
 //! Builds segments with valid checksums and arbitrary records, for fuzzing recovery.
 
+use quorate_replicator::GroupId;
+
 use super::format::{
     BLOCK_HEADER, BlockHeader, BlockKind, RUN_HEADER, SECTOR, SegmentHeader, run_seal, seed,
 };
-use crate::Group;
 
 /// The contents of a block, before its checksums are computed.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +64,7 @@ pub fn segment(store: [u8; 16], segment_bytes: usize, blocks: &[Block<'_>]) -> V
 
 /// Returns the groups of the readable records twice: from their headers alone, and from full
 /// decoding. The two lists must agree.
-pub fn groups(run: &[u8]) -> (Vec<Group>, Vec<Group>) {
+pub fn groups(run: &[u8]) -> (Vec<GroupId>, Vec<GroupId>) {
     let mut heads = super::format::Records::new(run.to_vec().into(), 0);
     let mut seen = Vec::new();
     while let Some((_, head)) = heads.peek() {

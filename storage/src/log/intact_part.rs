@@ -7,11 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_replicator::GroupId;
+
 use super::coverage::LogCoverage;
 use super::recovery::Recovery;
 use super::salvage::{Replay, Skip};
 use super::{Log, LogConfig, LogError, LogMode, Opening};
-use crate::{Disk, Entry, Group, Index, MemoryDisk, Recovered};
+use crate::{Disk, Entry, Index, MemoryDisk, Recovered};
 
 /// How many gaps may precede the entries of the only group. Each costs one more replay.
 const GAPS_MAX: usize = 16;
@@ -23,7 +25,7 @@ impl Log {
         config: LogConfig,
         opening: Opening,
         (coverage, groups): (&LogCoverage, u32),
-    ) -> Result<(Self, BTreeMap<Group, Recovered>), LogError> {
+    ) -> Result<(Self, BTreeMap<GroupId, Recovered>), LogError> {
         let opening = Opening { mode: LogMode::ReadOnly, ..opening };
         let (mut longest, _) = replay(&*disk, &config, &opening, Skip::Covered(coverage))?;
         // Without the coverage, only a group's own entries show that it did not need a gap.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Group, Index};
+use quorate_replicator::GroupId;
+
+use crate::Index;
 
 /// How a log is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +19,7 @@ pub struct Opening {
     /// [`Recovered`](crate::Recovered) omits entries, decisions and notes at or below it;
     /// [`LogReader`](crate::LogReader) can still read the entries. A group without a floor has all
     /// its retained records loaded into memory.
-    pub floors: BTreeMap<Group, Index>,
+    pub floors: BTreeMap<GroupId, Index>,
     /// Whether the log may be created or written.
     pub mode: LogMode,
 }

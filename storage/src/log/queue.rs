@@ -8,12 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorate_replicator::GroupId;
+
 use super::format::record_bytes;
 use super::{Log, LogError, Pending, has_trim, room_for};
-use crate::{Group, Index, Record, Seq};
+use crate::{Index, Record, Seq};
 
 /// Writes of a group that were submitted together.
-type Batch = (Group, Vec<(Seq, bool, Record)>);
+type Batch = (GroupId, Vec<(Seq, bool, Record)>);
 
 /// A FIFO queue of writes for a log, bounded in bytes.
 ///
@@ -32,7 +34,7 @@ pub struct LogQueue {
     /// The space left in the segments, if the disk is full.
     room: Option<u64>,
     /// Groups with writes in the feed that wait for space.
-    blocked: Vec<Group>,
+    blocked: Vec<GroupId>,
     /// Whether the backlog caused a refusal. It must then be flushed even if no write requests it.
     is_overloaded: bool,
 }
@@ -66,7 +68,7 @@ impl LogQueue {
     /// - [`LogError::TooLarge`] if a record is too large for a segment.
     pub fn submit(
         &mut self,
-        group: Group,
+        group: GroupId,
         writes: Vec<(Seq, bool, Record)>,
     ) -> Result<(), LogError> {
         let mut bytes = 0;
@@ -216,7 +218,7 @@ impl LogFeed {
 
     /// Returns the waiting trim of each group. A trim may overtake any record except a reset: after
     /// a crash, the group would have neither its entries nor the snapshot that replaces them.
-    fn trims(&self, log: &Log) -> BTreeMap<Group, Index> {
+    fn trims(&self, log: &Log) -> BTreeMap<GroupId, Index> {
         let pending = log.pending.iter().map(|pending| (pending.group, pending.rest()));
         let taken = self.batches.iter().map(|(group, writes)| (*group, &writes[..]));
         let (mut trims, mut resets) = (BTreeMap::new(), BTreeSet::new());
@@ -279,20 +281,20 @@ mod tests {
         let config = LogConfig::small();
         let (mut log, _) = Log::open(Arc::new(MemoryDisk::new()), config, &opening).unwrap();
         let (mut queue, mut feed) = (LogQueue::new(&log), LogFeed::default());
-        queue.submit(Group::new(0), writes(1, 1)).unwrap();
+        queue.submit(GroupId::new(0), writes(1, 1)).unwrap();
         feed.take(&mut queue);
         assert!(feed.feed(&mut log).unwrap() && !log.wants_commit());
         feed.note(&log, &mut queue);
 
         // This exceeds the queue limit, so only an empty queue accepts it.
         let many = writes(40, 10 << 10);
-        let refused = queue.submit(Group::new(1), many.clone());
+        let refused = queue.submit(GroupId::new(1), many.clone());
         assert!(matches!(refused, Err(LogError::Overloaded { .. })));
         feed.take(&mut queue);
         assert!(feed.feed(&mut log).unwrap() && log.wants_commit());
         log.commit().unwrap();
         feed.note(&log, &mut queue);
-        queue.submit(Group::new(1), many).unwrap();
+        queue.submit(GroupId::new(1), many).unwrap();
     }
 
     fn put(index: u64, bytes: usize) -> Record {
@@ -309,7 +311,7 @@ mod tests {
     }
 
     impl Full {
-        fn new(group: Group) -> Self {
+        fn new(group: GroupId) -> Self {
             let disk = SimDisk::new(1);
             let floors = Default::default();
             let opening = Opening { store: [7; 16], durable_lsn: 0, floors, mode: LogMode::Create };
@@ -326,7 +328,7 @@ mod tests {
         }
 
         /// Returns whether the log accepted all writes, and the sequence numbers now durable.
-        fn step(&mut self) -> (bool, Vec<(Group, Seq)>) {
+        fn step(&mut self) -> (bool, Vec<(GroupId, Seq)>) {
             self.feed.take(&mut self.queue);
             let fed = self.feed.feed(&mut self.log).unwrap();
             let mut durable = Vec::new();
@@ -346,7 +348,7 @@ mod tests {
 
     #[test]
     fn blocked_group_is_overtaken_and_resumes_after_its_trim() {
-        let (stuck, other) = (Group::new(1), Group::new(2));
+        let (stuck, other) = (GroupId::new(1), GroupId::new(2));
         let mut full = Full::new(stuck);
         let bytes = full.log.room(0) as usize - 3500;
         full.queue.submit(stuck, vec![(9, true, put(9, bytes))]).unwrap();
@@ -361,7 +363,7 @@ mod tests {
 
     #[test]
     fn trim_frees_space_for_earlier_writes() {
-        let group = Group::new(1);
+        let group = GroupId::new(1);
         let trim = (10, false, Record::Trim { below: 9 });
         for is_known in [false, true] {
             let mut full = Full::new(group);
@@ -385,7 +387,7 @@ mod tests {
 
     #[test]
     fn trim_frees_space_for_writes_admitted_before_the_disk_filled() {
-        let group = Group::new(1);
+        let group = GroupId::new(1);
         let mut full = Full::new(group);
         // A writer that outpaces the filler notices the full disk only after the last spare.
         full.disk.set_capacity(None);
@@ -410,7 +412,7 @@ mod tests {
     /// The backlog exceeds the queue limit, because it was submitted to an empty queue.
     #[test]
     fn trim_bypasses_the_queue_limit_on_a_full_disk() {
-        let group = Group::new(1);
+        let group = GroupId::new(1);
         let mut full = Full::new(group);
         let many = (9..=48).map(|index| (index, true, put(index, 10_000))).collect();
         full.disk.set_capacity(None);
@@ -418,7 +420,7 @@ mod tests {
         full.disk.set_capacity(Some(full.disk.used()));
         full.queue.submit(group, many).unwrap();
         full.step();
-        let crowded = full.queue.submit(Group::new(2), writes(1, 10));
+        let crowded = full.queue.submit(GroupId::new(2), writes(1, 10));
         assert!(crowded.is_err() && full.queue.room.is_some(), "{crowded:?}");
         full.queue.submit(group, vec![(49, false, Record::Trim { below: 9 })]).unwrap();
     }
@@ -426,13 +428,13 @@ mod tests {
     /// Only the trims of groups that pin the segment are written. All trims might not fit.
     #[test]
     fn only_trims_that_release_segments_use_the_reserve() {
-        let group = Group::new(1);
+        let group = GroupId::new(1);
         let mut full = Full::new(group);
         for other in 2..=40 {
-            full.log.submit(Group::new(other), vec![(1, true, put(1, 0))]).unwrap();
+            full.log.submit(GroupId::new(other), vec![(1, true, put(1, 0))]).unwrap();
         }
         full.log.commit().unwrap();
-        let mut trims: BTreeMap<_, _> = (2..=40).map(|other| (Group::new(other), 2)).collect();
+        let mut trims: BTreeMap<_, _> = (2..=40).map(|other| (GroupId::new(other), 2)).collect();
         trims.insert(group, 9);
         let end = full.log.active.end;
         full.log.release_segments(trims).unwrap();
@@ -442,7 +444,7 @@ mod tests {
     /// The close block still fits, and must not release the segments of the unwritten trims.
     #[test]
     fn unwritten_trims_release_no_segments() {
-        let group = Group::new(1);
+        let group = GroupId::new(1);
         let mut full = Full::new(group);
         while full.log.commit_items(&[]).unwrap() {}
         full.log.release_segments(BTreeMap::from([(group, 9)])).unwrap();
@@ -462,7 +464,7 @@ mod tests {
     #[test]
     fn trim_does_not_overtake_a_reset() {
         // After a crash, the group would have neither its entries nor the snapshot.
-        let group = Group::new(1);
+        let group = GroupId::new(1);
         let mut full = Full::new(group);
         while full.log.commit_items(&[(group, Item::Renew { index: 9 })]).unwrap() {}
         let records = [Record::Reset { index: 20 }, Record::Trim { below: 21 }];
@@ -475,7 +477,7 @@ mod tests {
     #[test]
     fn reset_replaces_the_entries_that_the_limit_has_no_room_for() {
         for is_admitted in [false, true] {
-            let group = Group::new(1);
+            let group = GroupId::new(1);
             let mut full = Full::new(group);
             full.disk.set_capacity(None);
             while is_admitted && full.log.maintain().unwrap() {}

@@ -4,12 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 
 use super::LogError;
 use super::format::{Item, Loc, RUN_HEADER, Records, run_at, run_len, seed};
 use super::group_log::Found;
 use super::shared::Shared;
-use crate::{Body, DiskFile, Entry, Group, Index, Record};
+use crate::{Body, DiskFile, Entry, Index, Record};
 
 /// Reads the durable entries of a log.
 ///
@@ -45,7 +46,7 @@ impl LogReader {
     /// [`LogError::Corrupt`] if the data is corrupt, [`LogError::Io`] if the read fails.
     pub fn read(
         &self,
-        group: Group,
+        group: GroupId,
         range: Range<Index>,
         bytes_max: usize,
     ) -> Result<Vec<(Entry, Bytes)>, LogError> {
@@ -70,7 +71,7 @@ impl LogReader {
 
     fn entry(
         &self,
-        group: Group,
+        group: GroupId,
         index: Index,
         runs: &mut [Option<(Loc, Bytes)>; 2],
     ) -> Result<Option<(Entry, Bytes)>, LogError> {
@@ -93,11 +94,11 @@ impl LogReader {
 
     /// Returns the tag of the entry that [`read`](Self::read) would return, without reading the
     /// disk.
-    pub fn tag(&self, group: Group, index: Index) -> Option<crate::Tag> {
+    pub fn tag(&self, group: GroupId, index: Index) -> Option<crate::Tag> {
         Some(self.find(group, index).ok()??.tag)
     }
 
-    fn find(&self, group: Group, index: Index) -> Result<Option<Found>, LogError> {
+    fn find(&self, group: GroupId, index: Index) -> Result<Option<Found>, LogError> {
         let state = self.shared.state();
         let Some(log) = state.groups.get(&group) else {
             return if index == 0 { Err(LogError::Trimmed { first: 1 }) } else { Ok(None) };
@@ -110,7 +111,7 @@ impl LogReader {
 
     fn load(
         &self,
-        group: Group,
+        group: GroupId,
         index: Index,
         found: Found,
         runs: &mut [Option<(Loc, Bytes)>; 2],
@@ -134,7 +135,7 @@ impl LogReader {
     /// One record about an index, from memory or from disk.
     pub(super) fn record(
         &self,
-        group: Group,
+        group: GroupId,
         index: Index,
         loc: Loc,
         last: &mut Option<(Loc, Bytes)>,
@@ -163,7 +164,7 @@ impl LogReader {
         }
     }
 
-    fn run(&self, group: Group, loc: Loc) -> Result<Bytes, LogError> {
+    fn run(&self, group: GroupId, loc: Loc) -> Result<Bytes, LogError> {
         let source = {
             let mut state = self.shared.state();
             match (state.cache.run(loc), state.files.get(&loc.segment)) {
@@ -178,7 +179,12 @@ impl LogReader {
         }
     }
 
-    fn run_on_disk(&self, file: &dyn DiskFile, group: Group, loc: Loc) -> Result<Bytes, LogError> {
+    fn run_on_disk(
+        &self,
+        file: &dyn DiskFile,
+        group: GroupId,
+        loc: Loc,
+    ) -> Result<Bytes, LogError> {
         let seed = seed(&self.shared.store, u64::from(loc.segment));
         let failed = || LogError::io(format!("read segment {}", loc.segment));
         let size = file.len().map_err(failed())?;
@@ -205,12 +211,12 @@ impl LogReader {
     }
 
     /// Returns the group's first retained index, which is 1 in a new log.
-    pub fn first(&self, group: Group) -> Index {
+    pub fn first(&self, group: GroupId) -> Index {
         self.shared.state().groups.get(&group).map_or(1, |log| log.first())
     }
 
     /// Returns the index of the group's last entry, or [`first`](Self::first) - 1 if it has none.
-    pub fn last(&self, group: Group) -> Index {
+    pub fn last(&self, group: GroupId) -> Index {
         self.shared.state().groups.get(&group).map_or(0, |log| log.last())
     }
 
@@ -233,7 +239,7 @@ impl LogReader {
     }
 }
 
-fn corrupt(group: Group, loc: Loc, what: &str) -> LogError {
+fn corrupt(group: GroupId, loc: Loc, what: &str) -> LogError {
     LogError::Corrupt {
         segment: u64::from(loc.segment),
         offset: u64::from(loc.run),

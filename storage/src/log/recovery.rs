@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use quorate_replicator::{GroupId, planted};
 
 use super::cache::Cache;
 use super::format::{
@@ -26,13 +27,13 @@ use super::paths::segment_name;
 use super::{LogConfig, LogError, LogMode, Opening};
 use crate::disk::list_if_exists;
 use crate::layout::{LOG_DIR, SEGMENT_PREFIX};
-use crate::{Disk, DiskFile, Entry, Group, Index, OpenMode, Record, Recovered, Tag};
+use crate::{Disk, DiskFile, Entry, Index, OpenMode, Record, Recovered, Tag};
 
 /// The result of recovery.
 #[derive(Debug)]
 pub(super) struct Recovery {
-    pub(super) groups: BTreeMap<Group, GroupLog>,
-    pub(super) recovered: BTreeMap<Group, Recovered>,
+    pub(super) groups: BTreeMap<GroupId, GroupLog>,
+    pub(super) recovered: BTreeMap<GroupId, Recovered>,
     pub(super) files: BTreeMap<u32, Arc<dyn DiskFile>>,
     pub(super) cache: Cache,
     pub(super) first_lsns: BTreeMap<u32, u64>,
@@ -242,9 +243,9 @@ pub(super) fn open_segment(
 #[derive(Debug)]
 pub(super) struct Fold<'a> {
     /// The position of each group in `builders`.
-    groups: BTreeMap<Group, usize>,
+    groups: BTreeMap<GroupId, usize>,
     builders: Vec<GroupBuilder>,
-    floors: &'a BTreeMap<Group, Index>,
+    floors: &'a BTreeMap<GroupId, Index>,
     cache: Cache,
     pub(super) log_bytes: u64,
     /// An unreferenced window buffer, for reuse.
@@ -252,7 +253,7 @@ pub(super) struct Fold<'a> {
 }
 
 impl<'a> Fold<'a> {
-    pub(super) fn new(floors: &'a BTreeMap<Group, Index>, cache_bytes: usize) -> Self {
+    pub(super) fn new(floors: &'a BTreeMap<GroupId, Index>, cache_bytes: usize) -> Self {
         Self {
             groups: BTreeMap::new(),
             builders: Vec::new(),
@@ -296,7 +297,7 @@ impl<'a> Fold<'a> {
     }
 
     /// Trims a group as a record would, and returns its index.
-    pub(super) fn trim(&mut self, group: Group, below: Index) -> &mut GroupLog {
+    pub(super) fn trim(&mut self, group: GroupId, below: Index) -> &mut GroupLog {
         let (at, reach) = (self.builder(group), self.reach());
         self.builders[at].take(Item::Record(Record::Trim { below }), Loc::NONE, reach);
         &mut self.builders[at].log
@@ -312,7 +313,7 @@ impl<'a> Fold<'a> {
         self.log_bytes / RUN_HEADER as u64 + GAP_MAX
     }
 
-    fn builder(&mut self, group: Group) -> usize {
+    fn builder(&mut self, group: GroupId) -> usize {
         if let Some(&at) = self.groups.get(&group) {
             return at;
         }
@@ -518,7 +519,7 @@ struct Scanned {
 }
 
 impl Scan<'_> {
-    fn corrupt(&self, offset: u64, group: Option<Group>, what: impl Into<String>) -> LogError {
+    fn corrupt(&self, offset: u64, group: Option<GroupId>, what: impl Into<String>) -> LogError {
         LogError::Corrupt { segment: u64::from(self.segment), offset, group, what: what.into() }
     }
 
@@ -598,7 +599,7 @@ impl Scan<'_> {
         let reach = fold.reach();
         let mut at = 0;
         let mut count = 0;
-        let mut last: Option<(Group, usize)> = None;
+        let mut last: Option<(GroupId, usize)> = None;
         while at < payload.len() {
             let run = u64::from(header.offset) + (BLOCK_HEADER + at) as u64;
             let len = run_len(payload[at..at + RUN_HEADER].try_into().expect("a checked run"));
@@ -739,7 +740,7 @@ fn has_notes(payload: &Bytes) -> bool {
 /// No real log reaches this index, even with resets. The limit keeps index sums from overflowing.
 const INDEX_MAX: Index = 1 << 62;
 
-fn unreachable_index(group: Group, loc: Loc, index: Index) -> LogError {
+fn unreachable_index(group: GroupId, loc: Loc, index: Index) -> LogError {
     LogError::Corrupt {
         segment: u64::from(loc.segment),
         offset: u64::from(loc.run),

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_replicator::{GroupId, planted};
 
 use super::coverage::{GroupCoverage, LogCoverage};
 use super::format::{
@@ -29,7 +30,7 @@ use super::shared::Damage;
 use super::{Log, LogConfig, LogError, LogMode, Opening};
 use crate::disk::read_sectors;
 use crate::set_aside::SetAside;
-use crate::{Disk, DiskFile, Group, Index, OpenMode, Record, Recovered};
+use crate::{Disk, DiskFile, Index, OpenMode, Record, Recovered};
 
 /// A log that is intact, or can be mended. Nothing has been written to it.
 #[derive(Debug)]
@@ -67,7 +68,7 @@ impl ExaminedLog {
     }
 
     /// Returns the last index of a group, and its records above the floor. Call this once.
-    pub(crate) fn take(&mut self, group: Group) -> (Index, Recovered) {
+    pub(crate) fn take(&mut self, group: GroupId) -> (Index, Recovered) {
         let last = self.recovery.groups.get(&group).map_or(0, GroupLog::last);
         (last, self.recovery.recovered.remove(&group).unwrap_or_default())
     }
@@ -305,7 +306,7 @@ impl<'a> Replay<'a> {
         let Self { fold, coverage, is_proved, last_gap, .. } = self;
         let has_records = |(number, covered): (&u32, &GroupCoverage)| {
             let (group, GroupCoverage { floor, digest, first, reset, state }) =
-                (Group::new(*number), covered.clone());
+                (GroupId::new(*number), covered.clone());
             let unsure = fold.trim(group, first).last_before(*last_gap, floor);
             let log = fold.trim(group, unsure.map_or(first, |index| index + 1));
             log.apply_item(&Item::Head { first: log.first(), reset, state }, Loc::NONE);

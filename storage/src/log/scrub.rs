@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
+use quorate_replicator::GroupId;
+
 use super::coverage::{GroupCoverage, LogCoverage};
 use super::format::{BLOCK_HEADER, BlockHeader, SECTOR, check_runs, seed};
 use super::group_log::GroupLog;
@@ -11,7 +13,7 @@ use super::recovery::open_segment;
 use super::shared::Damage;
 use super::{LogError, LogMode, LogReader, Opening};
 use crate::set_aside::SetAside;
-use crate::{Disk, DiskFile, Group, Index};
+use crate::{Disk, DiskFile, Index};
 
 /// About how much of a segment one step checks.
 const STEP_BYTES: u64 = 256 << 10;
@@ -49,9 +51,9 @@ impl LogScrub {
     }
 
     /// `floor` returns the index of a group's stored checkpoint.
-    pub(crate) fn coverage(&self, floor: impl Fn(Group) -> Index) -> LogCoverage {
+    pub(crate) fn coverage(&self, floor: impl Fn(GroupId) -> Index) -> LogCoverage {
         let state = self.0.shared.state();
-        let of_group = |(&group, log): (&Group, &GroupLog)| {
+        let of_group = |(&group, log): (&GroupId, &GroupLog)| {
             let (floor, state) = (floor(group), log.state().cloned());
             let (digest, first, reset) = (log.digest_above(floor), log.first(), log.reset());
             (group.number(), GroupCoverage { floor, digest, first, reset, state })
@@ -73,7 +75,7 @@ impl LogScrub {
 
     /// Returns the last unreadable index of each group, or `None` if no segment is damaged. Once
     /// the map is empty, the log may copy the needed records out of the damaged segments.
-    pub(crate) fn unreadable(&self) -> Option<BTreeMap<Group, Index>> {
+    pub(crate) fn unreadable(&self) -> Option<BTreeMap<GroupId, Index>> {
         let shared = &self.0.shared;
         let segments = shared.state().damage.as_ref()?.segments.clone();
         segments.first()?;

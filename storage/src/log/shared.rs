@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use quorate_replicator::GroupId;
+
 use super::LogError;
 use super::cache::Cache;
 use super::group_log::GroupLog;
+use crate::DiskFile;
 use crate::inventory::{self, WATERMARK};
 use crate::set_aside::SetAside;
-use crate::{DiskFile, Group};
 
 /// State shared by the writer and the readers of a log.
 #[derive(Debug)]
@@ -25,7 +27,7 @@ pub(super) struct Shared {
 
 #[derive(Debug)]
 pub(super) struct State {
-    pub(super) groups: BTreeMap<Group, GroupLog>,
+    pub(super) groups: BTreeMap<GroupId, GroupLog>,
     /// Segments that exist, by number.
     pub(super) files: BTreeMap<u32, Arc<dyn DiskFile>>,
     pub(super) cache: Cache,

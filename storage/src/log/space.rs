@@ -1,8 +1,9 @@
 //! The handle through which the owner of the disk measures and limits a log.
 
+use quorate_replicator::GroupId;
+
 use super::spares::Spares;
 use super::usage::{LogLimit, LogUsage, SegmentShare};
-use crate::Group;
 
 /// Measures and limits the files of a log, from any thread.
 #[derive(Clone, Debug)]
@@ -15,7 +16,7 @@ impl LogSpace {
     }
 
     /// Returns the shares of a group, oldest first.
-    pub fn shares(&self, group: Group) -> Vec<SegmentShare> {
+    pub fn shares(&self, group: GroupId) -> Vec<SegmentShare> {
         let state = self.0.shared.state();
         let active = state.files.last_key_value().map_or(0, |(segment, _)| *segment);
         state.groups.get(&group).map(|log| log.shares(active)).unwrap_or_default()

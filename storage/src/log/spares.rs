@@ -404,9 +404,10 @@ impl Spares {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_replicator::GroupId;
 
     use super::*;
-    use crate::{Body, Entry, Group, Log, LogMode, Opening, Record, SimDisk, Tag};
+    use crate::{Body, Entry, Log, LogMode, Opening, Record, SimDisk, Tag};
 
     fn open(disk: &SimDisk) -> Log {
         let floors = Default::default();
@@ -416,7 +417,7 @@ mod tests {
 
     /// Fills `count` segments, and then trims the whole log.
     fn fill_and_trim(log: &mut Log, count: u32) {
-        let (group, end) = (Group::new(0), log.active.segment + count);
+        let (group, end) = (GroupId::new(0), log.active.segment + count);
         loop {
             let index = log.reader().last(group) + 1;
             let (is_done, body) = (log.active.segment == end, Body::Frames(vec![7; 4000].into()));

@@ -16,8 +16,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use quorate_replicator::GroupId;
+
 use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, Shared, Spares};
-use crate::{Group, Record, Seq};
+use crate::{Record, Seq};
 
 /// The fault cause after a panic. Completes the phrase "could not".
 const PANICKED: &str = "continue: its thread panicked; this is a bug";
@@ -31,7 +33,7 @@ const FULL_RETRY_MAX: Duration = Duration::from_secs(3);
 /// A callback that runs on the writer thread once per commit, in order.
 ///
 /// Receives the last durable sequence number of each group, or the error that stopped the log.
-pub type OnDurable = Box<dyn Fn(Result<&[(Group, Seq)], &LogError>) + Send>;
+pub type OnDurable = Box<dyn Fn(Result<&[(GroupId, Seq)], &LogError>) + Send>;
 
 /// A callback that runs on the writer thread once per commit, before [`OnDurable`].
 ///
@@ -173,7 +175,7 @@ impl LogThread {
     /// [`LogError::Faulted`] after a fault. On error, no write is queued.
     ///
     /// [`LogError::Gap`] is not returned: it indicates an engine bug and stops the log.
-    pub fn submit(&self, group: Group, writes: Vec<(Seq, bool, Record)>) -> Result<(), LogError> {
+    pub fn submit(&self, group: GroupId, writes: Vec<(Seq, bool, Record)>) -> Result<(), LogError> {
         let queue = &*self.shared;
         let mut state = queue.state();
         if let Some(Err(error)) = &state.ended {
@@ -457,7 +459,7 @@ mod tests {
 
     #[test]
     fn idle_log_gives_back_its_segments_and_its_cache() {
-        let (disk, group) = (SimDisk::new(1), Group::new(0));
+        let (disk, group) = (SimDisk::new(1), GroupId::new(0));
         let config = LogConfig { release_interval: Duration::from_millis(5), ..LogConfig::small() };
         let (log, _) = Log::open(Arc::new(disk.clone()), config, &opening()).unwrap();
         let (sender, durable) = std::sync::mpsc::channel();
@@ -490,7 +492,7 @@ mod tests {
         let submit = |bytes| {
             let state = Record::State(Bytes::from(vec![0; bytes]));
             let writes = (1..=4).map(|seq| (seq, true, state.clone())).collect();
-            queue.state().waiting.submit(Group::new(1), writes)
+            queue.state().waiting.submit(GroupId::new(1), writes)
         };
         assert!(matches!(submit(10_000), Err(LogError::Full)));
         std::thread::scope(|threads| {

@@ -5,9 +5,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 use quorate_storage::{
     CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, Disk, Fault,
-    Group, Keep, MemoryDisk, OpenMode, PairReader, Pin, RealDisk, SimDisk, Staged, Summary,
+    Keep, MemoryDisk, OpenMode, PairReader, Pin, RealDisk, SimDisk, Staged, Summary,
 };
 
 const CACHE_BYTES: usize = 1 << 20;
@@ -24,7 +25,7 @@ fn meta(index: u64) -> CheckpointMeta {
 }
 
 fn open(disk: &Arc<dyn Disk>) -> Result<CheckpointStore, CheckpointError> {
-    CheckpointStore::open(Arc::clone(disk), Group::new(0), CheckpointMode::Create, CACHE_BYTES)
+    CheckpointStore::open(Arc::clone(disk), GroupId::new(0), CheckpointMode::Create, CACHE_BYTES)
 }
 
 fn sim(disk: &SimDisk) -> Arc<dyn Disk> {
@@ -33,7 +34,8 @@ fn sim(disk: &SimDisk) -> Arc<dyn Disk> {
 
 /// Verifies the file without writing to it, as `quorate verify` does.
 fn verify(disk: &SimDisk) -> Result<Summary, CheckpointError> {
-    CheckpointStore::open(sim(disk), Group::new(0), CheckpointMode::ReadOnly, CACHE_BYTES)?.verify()
+    CheckpointStore::open(sim(disk), GroupId::new(0), CheckpointMode::ReadOnly, CACHE_BYTES)?
+        .verify()
 }
 
 fn key(number: u64) -> Bytes {
@@ -113,7 +115,7 @@ fn checkpoints_survive_reopening_on_each_disk() {
         check(&mut open(&disk).unwrap(), 5);
         let read_only = CheckpointStore::open(
             Arc::clone(&disk),
-            Group::new(0),
+            GroupId::new(0),
             CheckpointMode::ReadOnly,
             CACHE_BYTES,
         );
@@ -133,7 +135,7 @@ fn reader_returns_a_large_table_in_order_and_detects_a_bit_flip() {
     let read = || {
         // Opening for writing would already find the flipped bit.
         let mode = CheckpointMode::ReadOnly;
-        let store = CheckpointStore::open(sim(&disk), Group::new(0), mode, CACHE_BYTES).unwrap();
+        let store = CheckpointStore::open(sim(&disk), GroupId::new(0), mode, CACHE_BYTES).unwrap();
         let mut reader = PairReader::machine(&store.pin().unwrap().unwrap());
         for number in 0..PAIRS {
             assert_eq!(reader.next_pair().unwrap().unwrap().0, key(number));
@@ -229,7 +231,7 @@ fn page_that_changes_under_an_open_store_never_enters_a_commit() {
     let refused = (0..300).filter(|seed| {
         println!("seed {seed}");
         let (mut rng, disk) = (fastrand::Rng::with_seed(*seed), base.fork(Keep::All));
-        let uncached = |mode| CheckpointStore::open(sim(&disk), Group::new(0), mode, 0);
+        let uncached = |mode| CheckpointStore::open(sim(&disk), GroupId::new(0), mode, 0);
         let store = uncached(CheckpointMode::Create).unwrap();
         store.write(write(100)).unwrap();
         let file = &disk.files()[FILE];
@@ -690,7 +692,7 @@ fn recovery_installs_the_snapshot_that_the_log_was_reset_to() {
         let files = disk.files();
         let reader: Arc<dyn Disk> = sim(&disk);
         let mode = CheckpointMode::ReadOnly;
-        let mut store = CheckpointStore::open(reader, Group::new(0), mode, CACHE_BYTES).unwrap();
+        let mut store = CheckpointStore::open(reader, GroupId::new(0), mode, CACHE_BYTES).unwrap();
         assert!(store.recover(Some(4)).unwrap());
         check(&mut store, 4);
         drop(store);

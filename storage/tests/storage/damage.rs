@@ -5,16 +5,17 @@ use std::error::Error;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 use quorate_storage::{
     Body, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, DataDir, DataDirError,
-    DataMode, Disk as _, Entry, Fault, Findings, Group, Identity, Index, Inventory, Keep, Log,
-    LogConfig, PairReader, Record, Recovered, Scrubber, SimDisk, StateSource, Tag, replace_file,
+    DataMode, Disk as _, Entry, Fault, Findings, Identity, Index, Inventory, Keep, Log, LogConfig,
+    PairReader, Record, Recovered, Scrubber, SimDisk, StateSource, Tag, replace_file,
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 const STORE: [u8; 16] = [7; 16];
-const GROUP: Group = Group::new(0);
+const GROUP: GroupId = GroupId::new(0);
 const COVERED: Index = 30;
 const LAST: Index = 36;
 

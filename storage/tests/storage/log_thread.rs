@@ -5,12 +5,13 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 use quorate_storage::{
-    Body, Disk, Entry, Fault, Group, Health, Log, LogConfig, LogError, LogMode, LogThread,
-    MemoryDisk, Opening, RealDisk, Record, Seq, SimDisk, Tag,
+    Body, Disk, Entry, Fault, Health, Log, LogConfig, LogError, LogMode, LogThread, MemoryDisk,
+    Opening, RealDisk, Record, Seq, SimDisk, Tag,
 };
 
-type Report = Result<Vec<(Group, Seq)>, LogError>;
+type Report = Result<Vec<(GroupId, Seq)>, LogError>;
 
 fn open(disk: Arc<dyn Disk>, config: LogConfig) -> Log {
     let opening =
@@ -24,7 +25,7 @@ fn start(disk: Arc<dyn Disk>, config: LogConfig) -> (LogThread, Receiver<Report>
 
 fn start_log(log: Log) -> (LogThread, Receiver<Report>) {
     let (sender, reports) = channel();
-    let on_durable = move |result: Result<&[(Group, Seq)], &LogError>| {
+    let on_durable = move |result: Result<&[(GroupId, Seq)], &LogError>| {
         // The test may already have dropped the receiver.
         drop(sender.send(result.map(<[_]>::to_vec).map_err(Clone::clone)));
     };
@@ -36,7 +37,7 @@ fn put(index: u64, bytes: usize) -> Record {
     Record::Put(Entry { index, tag: Tag::ZERO, head: Bytes::new(), body })
 }
 
-fn wait_for(reports: &Receiver<Report>, group: Group, seq: Seq) {
+fn wait_for(reports: &Receiver<Report>, group: GroupId, seq: Seq) {
     loop {
         let durable = reports.recv().unwrap().unwrap();
         if durable.contains(&(group, seq)) {
@@ -48,13 +49,13 @@ fn wait_for(reports: &Receiver<Report>, group: Group, seq: Seq) {
 #[test]
 fn writer_panic_is_reported_as_a_fault() {
     let (sender, reports) = channel();
-    let on_durable = move |result: Result<&[(Group, Seq)], &LogError>| match result {
+    let on_durable = move |result: Result<&[(GroupId, Seq)], &LogError>| match result {
         Ok(durable) => panic!("unexpected {durable:?}"),
         Err(error) => sender.send(error.to_string()).unwrap(),
     };
     let log = open(Arc::new(MemoryDisk::new()), LogConfig::small());
     let log = LogThread::start(log, Box::new(on_durable)).unwrap();
-    log.submit(Group::new(0), vec![(1, true, put(1, 10))]).unwrap();
+    log.submit(GroupId::new(0), vec![(1, true, put(1, 10))]).unwrap();
     let fault = reports.recv().unwrap();
     assert!(fault.contains("its thread panicked"), "{fault}");
     assert!(matches!(log.health(), Health::Faulted { .. }));
@@ -66,8 +67,8 @@ fn concurrent_writes_are_acknowledged_once_and_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(dir.path()));
     let (sender, reports) = channel();
-    let last: Mutex<BTreeMap<Group, Seq>> = Mutex::default();
-    let on_durable = move |result: Result<&[(Group, Seq)], &LogError>| {
+    let last: Mutex<BTreeMap<GroupId, Seq>> = Mutex::default();
+    let on_durable = move |result: Result<&[(GroupId, Seq)], &LogError>| {
         let mut last = last.lock().unwrap();
         for &(group, seq) in result.unwrap() {
             let before = last.insert(group, seq).unwrap_or(0);
@@ -85,7 +86,7 @@ fn concurrent_writes_are_acknowledged_once_and_in_order() {
             std::thread::spawn(move || {
                 for seq in 1..=500 {
                     while let Err(error) =
-                        thread.submit(Group::new(group), vec![(seq, true, put(seq, 100))])
+                        thread.submit(GroupId::new(group), vec![(seq, true, put(seq, 100))])
                     {
                         assert!(matches!(error, LogError::Overloaded { .. }), "{error}");
                         std::thread::yield_now();
@@ -95,12 +96,12 @@ fn concurrent_writes_are_acknowledged_once_and_in_order() {
         })
         .collect();
     submitters.into_iter().for_each(|submitter| submitter.join().unwrap());
-    let mut done: Vec<Group> = (0..8).map(|_| reports.recv().unwrap()).collect();
+    let mut done: Vec<GroupId> = (0..8).map(|_| reports.recv().unwrap()).collect();
     done.sort();
-    assert_eq!(done, (0..8).map(Group::new).collect::<Vec<_>>());
+    assert_eq!(done, (0..8).map(GroupId::new).collect::<Vec<_>>());
     let reader = thread.reader();
     Arc::into_inner(thread).unwrap().close().unwrap();
-    for group in (0..8).map(Group::new) {
+    for group in (0..8).map(GroupId::new) {
         let entries = reader.read(group, 1..501, usize::MAX).unwrap();
         assert_eq!(entries.len(), 500);
     }
@@ -110,7 +111,7 @@ fn concurrent_writes_are_acknowledged_once_and_in_order() {
 fn close_commits_unflushed_writes() {
     let disk = Arc::new(MemoryDisk::new());
     let (thread, reports) = start(Arc::clone(&disk) as Arc<dyn Disk>, LogConfig::small());
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     thread.submit(group, vec![(1, false, put(1, 10)), (2, false, put(2, 10))]).unwrap();
     thread.close().unwrap();
     wait_for(&reports, group, 2);
@@ -119,7 +120,7 @@ fn close_commits_unflushed_writes() {
 
 #[test]
 fn whole_block_is_committed_without_a_flush() {
-    let (config, group) = (LogConfig::small(), Group::new(0));
+    let (config, group) = (LogConfig::small(), GroupId::new(0));
     let bytes = config.block_bytes_max;
     let (log, reports) = start(Arc::new(MemoryDisk::new()), config);
     // The writer falls asleep between most of these.
@@ -131,11 +132,11 @@ fn whole_block_is_committed_without_a_flush() {
 
 #[test]
 fn callback_can_use_the_capacity_that_its_commit_has_freed() {
-    let (mut config, group) = (LogConfig::small(), Group::new(0));
+    let (mut config, group) = (LogConfig::small(), GroupId::new(0));
     config.queue_bytes_max = 2 * config.block_bytes_max;
     let bytes = config.block_bytes_max * 5 / 4;
     let ((report, reported), (resume, resumed)) = (channel(), channel::<()>());
-    let on_durable = move |_: Result<&[(Group, Seq)], &LogError>| {
+    let on_durable = move |_: Result<&[(GroupId, Seq)], &LogError>| {
         let _ = report.send(());
         let _ = resumed.recv();
     };
@@ -153,14 +154,14 @@ fn overloaded_log_refuses_writes() {
     let (release, released) = channel::<()>();
     let (sender, reports) = channel();
     // Block the writer in its first callback, so that later writes queue up.
-    let on_durable = move |result: Result<&[(Group, Seq)], &LogError>| {
+    let on_durable = move |result: Result<&[(GroupId, Seq)], &LogError>| {
         sender.send(result.unwrap().to_vec()).unwrap();
         // Dropping the sender unblocks the writer.
         let _ = released.recv();
     };
     let log = open(Arc::new(MemoryDisk::new()), LogConfig::small());
     let thread = LogThread::start(log, Box::new(on_durable)).unwrap();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     thread.submit(group, vec![(1, true, put(1, 10))]).unwrap();
     assert_eq!(reports.recv().unwrap(), [(group, 1)]);
     let mut seq = 1;
@@ -182,7 +183,7 @@ fn overloaded_log_refuses_writes() {
 fn failed_sync_is_reported_once_and_stops_the_log() {
     let disk = SimDisk::new(1);
     let (thread, reports) = start(Arc::new(disk.clone()), LogConfig::small());
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     thread.submit(group, vec![(1, true, put(1, 10))]).unwrap();
     wait_for(&reports, group, 1);
     for op in disk.ops()..disk.ops() + 1000 {
@@ -202,7 +203,7 @@ fn failed_sync_is_reported_once_and_stops_the_log() {
 fn a_full_disk_is_waited_out() {
     let disk = SimDisk::new(1);
     let (thread, reports) = start(Arc::new(disk.clone()), LogConfig::small());
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let mut seq = 0;
     disk.set_capacity(Some(4 * (32 << 10)));
     loop {
@@ -232,7 +233,7 @@ fn a_full_disk_is_waited_out() {
 }
 
 /// Returns a disk with almost enough space for another segment, its log, and the last seq.
-fn almost_full(segments: u64, group: Group) -> (SimDisk, Log, Seq) {
+fn almost_full(segments: u64, group: GroupId) -> (SimDisk, Log, Seq) {
     let (disk, mut config) = (SimDisk::new(1), LogConfig::small());
     config.fill_bytes = 4096;
     let mut log = open(Arc::new(disk.clone()), config.clone());
@@ -248,7 +249,7 @@ fn almost_full(segments: u64, group: Group) -> (SimDisk, Log, Seq) {
 
 #[test]
 fn trim_without_flush_frees_space_on_a_full_disk() {
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     for comes_before in [false, true] {
         let (_disk, log, seq) = almost_full(3, group);
         let (thread, reports) = start_log(log);
@@ -268,7 +269,7 @@ fn trim_without_flush_frees_space_on_a_full_disk() {
 
 #[test]
 fn blocked_writes_do_not_block_another_groups_trim() {
-    let (group, other) = (Group::new(1), Group::new(2));
+    let (group, other) = (GroupId::new(1), GroupId::new(2));
     let (disk, mut log, seq) = almost_full(3, other);
     // There is room for the reserve, and for nothing else.
     disk.set_capacity(Some(disk.used() + LogConfig::small().segment_bytes));

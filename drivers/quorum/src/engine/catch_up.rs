@@ -28,9 +28,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_certificate::Signature;
-use quorate_driver_api::Output;
+use quorate_driver_api::{Entry, Index, Output, Seal};
 use quorate_replicator::NodeId;
-use quorate_storage::{Entry, Index, Seal};
 
 use self::announcer::{Announcer, notify_lagging, send_status};
 use self::peers::Lagging;
@@ -374,8 +373,7 @@ mod tests {
     use std::time::Duration;
 
     use quorate_certificate::{ChainId, FaultModel, Genesis, Header};
-    use quorate_driver_api::{Engine, Input, Inspector, Message, Now};
-    use quorate_storage::Body;
+    use quorate_driver_api::{Body, Engine, Input, Inspector, Message, Now};
 
     use super::announcer::STATUS_INTERVAL_MIN;
     use super::requests::{ASK_AFTER, ASK_AGAIN_AFTER};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_certificate::{Header, body_hash};
-use quorate_storage::{Entry, Record};
+use quorate_driver_api::{Entry, Record};
 
 use crate::message::body_parts;
 

@@ -1,8 +1,7 @@
 //! Storage of evidence that a validator has equivocated.
 
 use quorate_certificate::{ChainId, Evidence};
-use quorate_driver_api::Output;
-use quorate_storage::Record;
+use quorate_driver_api::{Output, Record};
 
 use crate::state_record::StateRecord;
 

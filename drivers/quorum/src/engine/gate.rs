@@ -1,7 +1,6 @@
 //! The order between writes and the messages that depend on them.
 
-use quorate_driver_api::Output;
-use quorate_storage::{Record, Seq};
+use quorate_driver_api::{Output, Record, Seq};
 
 /// The last write that must be durable before the engine sends a vote or delivers a batch.
 #[derive(Debug, Default)]

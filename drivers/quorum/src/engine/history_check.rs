@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_certificate::Header;
-use quorate_driver_api::{HISTORY_ADVICE, StateHash};
-use quorate_storage::Index;
+use quorate_driver_api::{HISTORY_ADVICE, Index, StateHash};
 
 /// The history hashes in decided headers, for indexes that this node has not compared yet.
 #[derive(Debug, Default)]

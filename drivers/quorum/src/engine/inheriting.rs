@@ -6,9 +6,8 @@
 
 use bytes::Bytes;
 use quorate_certificate::ValidatorSet;
-use quorate_driver_api::{Founding, Inherited};
+use quorate_driver_api::{Founding, Inherited, Recovered, Tag};
 use quorate_replicator::NodeId;
-use quorate_storage::{Recovered, Tag};
 
 use super::own_key;
 use super::unreadable::unreadable;

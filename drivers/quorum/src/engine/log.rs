@@ -3,8 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_driver_api::{Deliver, Delivery, Output};
-use quorate_storage::{Entry, Index, Record, Seq};
+use quorate_driver_api::{Deliver, Delivery, Entry, Index, Output, Record, Seq};
 
 use super::decision::Decision;
 use super::gate::Gate;

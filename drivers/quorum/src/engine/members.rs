@@ -24,9 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_certificate::{ChangeProposal, Signature};
-use quorate_driver_api::{Admin, Now, Output};
+use quorate_driver_api::{Admin, Body, Now, Output};
 use quorate_replicator::{AdminError, Backoff, MemberChange, NodeId};
-use quorate_storage::Body;
 
 use self::approvals::Approvals;
 pub(super) use self::list::list;

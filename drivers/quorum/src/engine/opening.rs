@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_certificate::{ChainId, Genesis};
-use quorate_driver_api::{Checkpointed, Opening, Output};
+use quorate_driver_api::{Checkpointed, Entry, Index, Opening, Output, Record, Recovered, Tag};
 use quorate_replicator::planted;
-use quorate_storage::{Entry, Index, Record, Recovered, Tag};
 
 use super::absent::Absent;
 use super::catch_up::CatchUp;

@@ -6,9 +6,8 @@ use quorate_certificate::{
     BodyKind, Certificate, FaultModel, Genesis, Header, Scheme, SigningKey, Validator, VoteType,
     body_hash, vote_bytes,
 };
-use quorate_driver_api::{Engine, Input, Opening, Output, Verdict};
+use quorate_driver_api::{Body, Engine, Input, Opening, Output, Recovered, Verdict};
 use quorate_replicator::{GroupId, NodeId};
-use quorate_storage::{Body, Recovered};
 
 use super::QuorumEngine;
 use super::view::View;

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use quorate_certificate::{ChainId, FaultModel, Genesis, MembersBody, ValidatorSet};
-use quorate_driver_api::{Now, StateHash};
+use quorate_driver_api::{Body, Index, Now, StateHash};
 use quorate_replicator::NodeId;
-use quorate_storage::{Body, Index};
 
 use super::decision::Decision;
 use super::far_behind::FarBehind;

@@ -24,9 +24,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_certificate::Evidence;
-use quorate_driver_api::{Now, Outgoing, Output};
+use quorate_driver_api::{Now, Outgoing, Output, Record};
 use quorate_replicator::{NodeId, planted};
-use quorate_storage::Record;
 
 use self::tally::Tally;
 use super::evidence::EvidenceStore;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use malachitebft_core_types as core;
 use malachitebft_core_types::{NilOrVal, Round};
 use quorate_certificate::{PublicKey, Signature, ValidatorSet, ValueId, VoteType};
-use quorate_storage::Tag;
+use quorate_driver_api::Tag;
 
 /// The core's context for one height, which determines the order of proposers.
 #[derive(Clone, Debug)]

@@ -9,11 +9,10 @@ use quorate_certificate::{
     Validator,
 };
 use quorate_conformance::harness::{Group, Observer};
-use quorate_driver_api::{Admin, Inspector, Outgoing};
+use quorate_driver_api::{Admin, Body, Inspector, Outgoing};
 use quorate_driver_quorum::simulation::{Ballot, Heard, hear};
 use quorate_driver_quorum::{QuorumDriver, Setup};
 use quorate_replicator::{MemberChange, NodeId};
-use quorate_storage::Body;
 
 pub(crate) type Harness = Group<QuorumDriver, Votes>;
 

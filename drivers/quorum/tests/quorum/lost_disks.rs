@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use quorate_certificate::{ChangeProposal, FaultModel, Scheme, ValidatorChange};
-use quorate_driver_api::{Demand, EngineDriver, Opening, Output};
+use quorate_driver_api::{Demand, EngineDriver, Opening, Output, Recovered};
 use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_replicator::{GroupId, NodeId};
-use quorate_storage::Recovered;
 
 use crate::harness::{Harness, Validators as _, genesis, key};
 

@@ -8,11 +8,10 @@ use quorate_certificate::{
     BodyKind, ChainId, ChangeProposal, FaultModel, Header, NewKey, Scheme, ValidatorChange,
     body_hash,
 };
-use quorate_driver_api::{EngineDriver, Opening, Output};
+use quorate_driver_api::{Body, EngineDriver, Opening, Output, Recovered};
 use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup, evidence_in};
 use quorate_replicator::{AdminError, GroupId, NodeId, Role};
-use quorate_storage::{Body, Recovered};
 
 use crate::harness::{Harness, Validators as _, genesis, key, next_key};
 

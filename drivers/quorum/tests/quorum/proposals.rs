@@ -8,9 +8,8 @@ use quorate_certificate::{
     BodyKind, ChangeProposal, Header, Scheme, ValidatorChange, ValueId, body_hash,
 };
 use quorate_conformance::harness::batch;
-use quorate_driver_api::{DecodedBatch, Message};
+use quorate_driver_api::{Body, DecodedBatch, Message};
 use quorate_driver_quorum::simulation::{self, Ballot};
-use quorate_storage::Body;
 
 use crate::harness::{Harness, Validators as _, key};
 use crate::members::chain;

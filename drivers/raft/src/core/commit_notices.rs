@@ -8,8 +8,7 @@
 //! index if the entry there has the leader's term, finds no matching request, and does not reply.
 //! The next heartbeat makes up for a lost notice.
 
-use quorate_driver_api::{Now, Output};
-use quorate_storage::Index;
+use quorate_driver_api::{Index, Now, Output};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{ProgressState, Raft, StateRole};
 

@@ -1,7 +1,7 @@
 //! Converts log entries to and from the types of `raft`, and recovers the commit index.
 
 use bytes::Bytes;
-use quorate_storage::{Body, Entry, Index, Tag};
+use quorate_driver_api::{Body, Entry, Index, Tag};
 use raft::eraftpb::{Entry as CoreEntry, EntryType};
 
 use crate::membership::{ChangeEntry, Members, RaftId};

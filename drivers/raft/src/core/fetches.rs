@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_driver_api::Output;
-use quorate_storage::Index;
+use quorate_driver_api::{Index, Output};
 use raft::storage::GetEntriesContext;
 
 use super::store::FetchRequest;

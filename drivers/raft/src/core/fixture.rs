@@ -1,8 +1,7 @@
 //! Values and cores for unit tests. Raft id, node id and incarnation are the same number.
 
-use quorate_driver_api::{Now, Output};
+use quorate_driver_api::{Index, Now, Output};
 use quorate_replicator::NodeId;
-use quorate_storage::Index;
 use raft::eraftpb::Message;
 
 use super::{Core, CoreInit, Turn};

@@ -123,8 +123,7 @@ impl Core {
 mod tests {
     use std::cell::{Cell, RefCell};
 
-    use quorate_driver_api::{Now, Output};
-    use quorate_storage::{Body, Record};
+    use quorate_driver_api::{Body, Now, Output, Record};
 
     use crate::config::RaftConfig;
     use crate::core::Turn;

@@ -3,7 +3,7 @@
 //! Raft rules that out, unless voters forget: for example, when a disk is rolled back to a snapshot
 //! of its machine. `raft` never compares committed entries, so it would follow such a leader.
 
-use quorate_storage::Index;
+use quorate_driver_api::Index;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
@@ -49,7 +49,7 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use quorate_storage::Body;
+    use quorate_driver_api::Body;
 
     use super::*;
     use crate::RaftConfig;

@@ -1,8 +1,7 @@
 //! Inputs of the core: messages, proposals, and the results of the host's work.
 
-use quorate_driver_api::{Output, Placed};
+use quorate_driver_api::{Body, Entry, Index, Output, Placed, Seq};
 use quorate_replicator::NodeId;
-use quorate_storage::{Body, Entry, Index, Seq};
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 use super::conf::conf_state;

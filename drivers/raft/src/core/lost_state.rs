@@ -6,9 +6,8 @@
 //! votes and answers heartbeats meanwhile, but does not campaign. If it has the longer log, though,
 //! the others may be unable to win. It then leads only to pass its log on, and hands over.
 
-use quorate_driver_api::Output;
+use quorate_driver_api::{Index, Output};
 use quorate_replicator::planted;
-use quorate_storage::Index;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
 
@@ -138,7 +137,7 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use quorate_storage::Body;
+    use quorate_driver_api::Body;
 
     use crate::core::fixture::Cluster;
 

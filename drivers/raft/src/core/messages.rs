@@ -1,8 +1,8 @@
 //! Describes the core's messages to modules that do not use `raft`.
 
 #[cfg(test)]
-use quorate_storage::Body;
-use quorate_storage::Index;
+use quorate_driver_api::Body;
+use quorate_driver_api::Index;
 use raft::eraftpb::{Message, MessageType};
 
 use super::commit_notices::is_commit_notice;

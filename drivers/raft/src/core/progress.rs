@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_storage::Index;
+use quorate_driver_api::Index;
 use raft::{ProgressState, Raft, StateRole};
 
 use super::store::Store;

@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 
-use quorate_driver_api::{Output, Placed};
+use quorate_driver_api::{Index, Output, Placed, Tag};
 use quorate_replicator::planted;
-use quorate_storage::{Index, Tag};
 use raft::eraftpb::Entry as CoreEntry;
 
 /// Maximum bytes of a leader's uncommitted batches.

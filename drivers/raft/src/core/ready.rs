@@ -1,9 +1,8 @@
 //! Outputs of the core: turns each `Ready` of `raft` into writes, messages and deliveries.
 
 use bytes::Bytes;
-use quorate_driver_api::{Deliver, Delivery, Now, Output};
+use quorate_driver_api::{Deliver, Delivery, Index, Now, Output, Seq};
 use quorate_replicator::planted;
-use quorate_storage::{Index, Seq};
 use raft::Ready;
 use raft::eraftpb::{Entry as CoreEntry, Message, MessageType};
 

@@ -1,8 +1,7 @@
 //! Which entries stay on disk and in memory: checkpoints, trimming and cache eviction.
 
-use quorate_driver_api::{Output, RetainedLog};
+use quorate_driver_api::{Index, Output, Record, RetainedLog};
 use quorate_replicator::NodeId;
-use quorate_storage::{Index, Record};
 use raft::SnapshotStatus;
 
 use super::conf::conf_state;
@@ -114,7 +113,7 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use quorate_storage::Body;
+    use quorate_driver_api::Body;
 
     use crate::RaftConfig;
     use crate::core::fixture::Cluster;

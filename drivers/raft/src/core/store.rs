@@ -10,7 +10,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use quorate_storage::Index;
+use quorate_driver_api::Index;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::storage::GetEntriesContext;
 use raft::{Error, RaftState, Storage, StorageError};

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
-use quorate_storage::{Body, Index};
+use quorate_driver_api::{Body, Index};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::entries::{body_of, core_entry_with};

@@ -4,9 +4,8 @@
 
 use std::collections::VecDeque;
 
-use quorate_driver_api::Output;
+use quorate_driver_api::{Index, Output, Record, Seq};
 use quorate_replicator::planted;
-use quorate_storage::{Index, Record, Seq};
 use raft::eraftpb::{Entry as CoreEntry, HardState, Message, MessageType};
 
 use super::entries::{is_change, public_entry};
@@ -259,7 +258,7 @@ impl Writes {
 
 #[cfg(test)]
 mod tests {
-    use quorate_storage::Body;
+    use quorate_driver_api::Body;
 
     use super::*;
     use crate::core::entries::core_entry_with;

@@ -21,8 +21,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_driver_api::Seq;
 use quorate_replicator::NodeId;
-use quorate_storage::Seq;
 
 use super::local_node::LocalNode;
 use crate::errors::format_nodes;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_driver_api::{Message, Outgoing, Output};
+use quorate_driver_api::{Message, Outgoing, Output, Seq};
 use quorate_replicator::NodeId;
-use quorate_storage::Seq;
 
 use super::founding::NonMember;
 use super::local_node::LocalNode;

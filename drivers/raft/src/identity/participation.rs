@@ -1,8 +1,7 @@
 //! Whether this node is a member yet, and the transition that starts its core.
 
-use quorate_driver_api::{Checkpointed, Output};
+use quorate_driver_api::{Checkpointed, Output, Record, Recovered};
 use quorate_replicator::NodeId;
-use quorate_storage::{Record, Recovered};
 
 use super::founding::{NonMember, Reaction};
 use super::hellos::HelloSender;

@@ -1,10 +1,10 @@
 //! The steps of a membership change, as stored in the log.
 
 use bytes::Bytes;
+use quorate_driver_api::Index;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::NodeId;
 use quorate_replicator::limits::MEMBER_DATA_BYTES_MAX;
-use quorate_storage::Index;
 
 use super::ids::{Incarnation, NUMBER_MAX, RaftId};
 

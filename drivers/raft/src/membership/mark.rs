@@ -1,9 +1,9 @@
 //! The mark: the driver's part of a checkpoint.
 
 use bytes::Bytes;
+use quorate_driver_api::Index;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::planted;
-use quorate_storage::Index;
 
 use super::ids::{Founder, NUMBER_MAX};
 use super::members::Members;

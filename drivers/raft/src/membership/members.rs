@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_driver_api::Index;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::{Member, MemberRole, NodeId};
-use quorate_storage::Index;
 
 use super::change::{ADDRESS_BYTES_MAX, Change, TargetRole, read_data};
 use super::ids::{Founder, Incarnation, NUMBER_MAX, RaftId};

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use quorate_conformance::harness::Node;
 use quorate_driver_api::codec::Reader;
 use quorate_driver_api::{
-    Admin, Checkpointed, Deliver, Input, Message, Now, Outgoing, ReadAnswer, ReadId,
+    Admin, Body, Checkpointed, Deliver, Entry, Index, Input, Message, Now, Outgoing, ReadAnswer,
+    ReadId, Record, Seq,
 };
 use quorate_replicator::{MemberChange, MemberRole, NodeId};
-use quorate_storage::{Body, Entry, Index, Record, Seq};
 
 use crate::core::{format_message, read_message};
 use crate::head::Head;

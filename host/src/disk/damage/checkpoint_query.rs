@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_replicator::limits::GROUPS_MAX;
-use quorate_replicator::{NodeId, SessionId};
-use quorate_storage::Group;
+use quorate_replicator::{GroupId, NodeId, SessionId};
 
 const QUERY: &[u8] = b"intact?";
 const ANSWER: &[u8] = b"intact!";
@@ -31,15 +30,15 @@ pub(crate) struct CheckpointQuery {
     /// The number of queries with that nonce.
     queries: u8,
     /// The groups that the nonce asks about.
-    damaged: BTreeSet<Group>,
+    damaged: BTreeSet<GroupId>,
     /// The peers that have answered, each with the rest of that answer's lifetime, and the groups
     /// that it has excepted.
-    confirmed: BTreeMap<NodeId, (u8, BTreeSet<Group>)>,
+    confirmed: BTreeMap<NodeId, (u8, BTreeSet<GroupId>)>,
     /// For each asking peer: its nonce, and the value that `scrubs` must reach before this node
     /// answers.
     asked: BTreeMap<NodeId, ([u8; 16], u64)>,
     /// The groups of each open query.
-    unanswered: BTreeMap<NodeId, BTreeSet<Group>>,
+    unanswered: BTreeMap<NodeId, BTreeSet<GroupId>>,
     /// The number of completed scrubs.
     scrubs: u64,
 }
@@ -67,7 +66,7 @@ impl CheckpointQuery {
     }
 
     /// Returns the next query for all peers.
-    pub(super) fn ask(&mut self, damaged: &BTreeSet<Group>) -> Option<Bytes> {
+    pub(super) fn ask(&mut self, damaged: &BTreeSet<GroupId>) -> Option<Bytes> {
         if self.damaged != *damaged {
             self.stop_asking();
             self.damaged.clone_from(damaged);
@@ -87,7 +86,7 @@ impl CheckpointQuery {
         self.queries <= EARLY_QUERIES
     }
 
-    pub(super) fn is_confirmed_by(&self, peer: NodeId, group: Group) -> bool {
+    pub(super) fn is_confirmed_by(&self, peer: NodeId, group: GroupId) -> bool {
         self.confirmed.get(&peer).is_some_and(|(_, excepted)| !excepted.contains(&group))
     }
 
@@ -100,7 +99,7 @@ impl CheckpointQuery {
     }
 
     /// Returns the answers that are due. Release 0.1.3 ignores one that excepts a group.
-    pub(super) fn answers(&mut self, can_supply: impl Fn(Group) -> bool) -> Vec<(NodeId, Bytes)> {
+    pub(super) fn answers(&mut self, can_supply: impl Fn(GroupId) -> bool) -> Vec<(NodeId, Bytes)> {
         let answer = |(peer, mut groups): (_, BTreeSet<_>)| {
             let (nonce, scrubs) = self.asked.get(&peer)?;
             groups.retain(|it| !can_supply(*it));
@@ -110,14 +109,14 @@ impl CheckpointQuery {
     }
 }
 
-fn encode(kind: &[u8], groups: &BTreeSet<Group>, nonce: &[u8; 16]) -> Bytes {
+fn encode(kind: &[u8], groups: &BTreeSet<GroupId>, nonce: &[u8; 16]) -> Bytes {
     let groups = Vec::from_iter(groups.iter().flat_map(|it| it.number().to_le_bytes()));
     [kind, &groups, nonce].concat().into()
 }
 
-fn decode(groups: &[u8]) -> BTreeSet<Group> {
+fn decode(groups: &[u8]) -> BTreeSet<GroupId> {
     let numbers = groups.as_chunks().0.iter().take(GROUPS_MAX as usize);
-    numbers.map(|it| Group::new(u32::from_le_bytes(*it))).collect()
+    numbers.map(|it| GroupId::new(u32::from_le_bytes(*it))).collect()
 }
 
 #[cfg(test)]
@@ -126,7 +125,7 @@ mod tests {
 
     #[test]
     fn answer_needs_a_whole_later_scrub_and_expires() {
-        let [intact, damaged] = [0, 1].map(Group::new);
+        let [intact, damaged] = [0, 1].map(GroupId::new);
         let own = BTreeSet::from([intact, damaged]);
         let voters = [1, 2, 3].map(NodeId::new);
         let (mut asker, mut peer) = <(CheckpointQuery, CheckpointQuery)>::default();

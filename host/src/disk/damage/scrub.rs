@@ -9,9 +9,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_replicator::{
-    Channel, DamageMetrics, GroupStatus, Remedy, Transport, TransportExt as _, Voting,
+    Channel, DamageMetrics, GroupId, GroupStatus, Remedy, Transport, TransportExt as _, Voting,
 };
-use quorate_storage::{DataDir, Disk, Findings, Group, Inventory, Scrubber};
+use quorate_storage::{DataDir, Disk, Findings, Inventory, Scrubber};
 use tokio::runtime::Handle;
 
 use super::marker;
@@ -190,7 +190,7 @@ impl Scrub {
             && self.scrubber.has_files_set_aside()
     }
 
-    fn exchange(&mut self, now: Duration, damaged: &BTreeSet<Group>) {
+    fn exchange(&mut self, now: Duration, damaged: &BTreeSet<GroupId>) {
         let Some(transport) = &self.transport else { return };
         let mut query = self.shared.checkpoint_query();
         if query.wants_scrub() {
@@ -202,7 +202,8 @@ impl Scrub {
             query.ask(damaged).inspect(|it| drop(transport.broadcast(Channel::Requests, it)));
         }
         if self.failures[0].is_none() {
-            let serves = |group: Group| self.shared.status_cache().serves(group.number() as usize);
+            let serves =
+                |group: GroupId| self.shared.status_cache().serves(group.number() as usize);
             for (peer, answer) in query.answers(|it| !damaged.contains(&it) && serves(it)) {
                 // The peer asks again.
                 let _ = transport.send(peer, Channel::Requests, answer);
@@ -284,9 +285,7 @@ impl Scrub {
         }
         let voting = voting.unwrap_or_else(|| Voting::majority(&members));
         let query = self.shared.checkpoint_query();
-        Peers::weigh(&voting, self.sources.may_peers_lie, |peer| {
-            query.is_confirmed_by(peer, Group::new(group.number()))
-        })
+        Peers::weigh(&voting, self.sources.may_peers_lie, |peer| query.is_confirmed_by(peer, group))
     }
 }
 

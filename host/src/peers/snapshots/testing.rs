@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{
-    CheckpointMeta, CheckpointMode, CheckpointStore, Disk, Group, Index, Log, LogConfig, LogMode,
+    CheckpointMeta, CheckpointMode, CheckpointStore, Disk, Index, Log, LogConfig, LogMode,
     MemoryDisk, Opening,
 };
 use quorate_transport_memory::MemoryHub;
@@ -25,7 +25,7 @@ pub(super) fn one_group(
     let (store, floors) = ([1; 16], BTreeMap::new());
     let opening = Opening { store, durable_lsn: 0, floors, mode: LogMode::Create };
     let (log, _) = Log::open(Arc::clone(&disk), LogConfig::small(), &opening).unwrap();
-    let store = CheckpointStore::open(disk, Group::new(0), CheckpointMode::Create, 1 << 20);
+    let store = CheckpointStore::open(disk, GroupId::new(0), CheckpointMode::Create, 1 << 20);
     let store = Arc::new(store.unwrap());
     let transport = MemoryHub::new(1).connect(NodeId::new(1));
     let snapshots = Snapshots::new(transport, Handle::current(), config, report);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quorate_host::SnapshotsConfig;
-use quorate_replicator::NodeId;
-use quorate_storage::{Fault, Group, Keep, Record, SimDisk};
+use quorate_replicator::{GroupId, NodeId};
+use quorate_storage::{Fault, Keep, Record, SimDisk};
 use quorate_transport_memory::MemoryHub;
 
 use super::fixture::{GROUP, Node, assert_same, hub, open, pairs};
@@ -40,7 +40,7 @@ async fn receive(hub: &MemoryHub, from: &mut Node, disk: &SimDisk) -> Result<(),
         assert_eq!(to.staged().await, 7);
         let reset = Record::Reset { index: 7 };
         let log = &mut to.opened.log;
-        log.submit(Group::new(0), vec![(1, true, reset)]).map_err(|error| error.to_string())?;
+        log.submit(GroupId::new(0), vec![(1, true, reset)]).map_err(|error| error.to_string())?;
         while log.has_pending() {
             log.commit().map_err(|error| error.to_string())?;
         }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_driver_quorum::simulation;
+use quorate_replicator::GroupId;
 use quorate_storage::{
-    Changes, CheckpointMode, CheckpointStore, CheckpointWrite, Disk, Group, MemoryDisk, Pin,
+    Changes, CheckpointMode, CheckpointStore, CheckpointWrite, Disk, MemoryDisk, Pin,
 };
 
 use super::votes::Votes;
@@ -33,7 +34,7 @@ impl Votes {
         let mark = meta.mark.clone();
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
         let mode = CheckpointMode::Create;
-        let forged = CheckpointStore::open(disk, Group::new(0), mode, CACHE_BYTES)
+        let forged = CheckpointStore::open(disk, GroupId::new(0), mode, CACHE_BYTES)
             .and_then(|store| {
                 store.write(CheckpointWrite { meta, machine_pairs, host_pairs })?;
                 store.pin()

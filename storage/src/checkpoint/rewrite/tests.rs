@@ -1,16 +1,17 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
+use quorate_replicator::GroupId;
 
 use super::super::tables::{MACHINE, begin_durable};
 use super::*;
-use crate::{CheckpointMode, CheckpointWrite, Disk, Fault, Group, Keep, OpenMode, SimDisk};
+use crate::{CheckpointMode, CheckpointWrite, Disk, Fault, Keep, OpenMode, SimDisk};
 
 const KEYS: u32 = 1000;
 const DRAFT: &str = "checkpoint/g0.new";
 
 fn open(disk: &SimDisk) -> CheckpointStore {
     let (disk, mode) = (Arc::new(disk.clone()), CheckpointMode::Create);
-    let mut store = CheckpointStore::open(disk, Group::new(0), mode, 16 << 10).unwrap();
+    let mut store = CheckpointStore::open(disk, GroupId::new(0), mode, 16 << 10).unwrap();
     store.recover(None).unwrap();
     store.allow_rewrites(true);
     store

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_storage::{Entry, Group, Index, Record, Recovered, Tag};
+use quorate_replicator::GroupId;
+use quorate_storage::{Entry, Index, Record, Recovered, Tag};
 
 /// The expected state of every group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Model {
-    groups: BTreeMap<Group, GroupModel>,
+    groups: BTreeMap<GroupId, GroupModel>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -35,7 +36,7 @@ impl Default for GroupModel {
 }
 
 impl Model {
-    pub(crate) fn of<'a>(records: impl IntoIterator<Item = &'a (Group, Record)>) -> Self {
+    pub(crate) fn of<'a>(records: impl IntoIterator<Item = &'a (GroupId, Record)>) -> Self {
         let mut model = Self::default();
         for (group, record) in records {
             model.apply(*group, record);
@@ -43,19 +44,19 @@ impl Model {
         model
     }
 
-    pub(crate) fn apply(&mut self, group: Group, record: &Record) {
+    pub(crate) fn apply(&mut self, group: GroupId, record: &Record) {
         self.groups.entry(group).or_default().apply(record);
     }
 
-    pub(crate) fn group(&self, group: Group) -> GroupModel {
+    pub(crate) fn group(&self, group: GroupId) -> GroupModel {
         self.groups.get(&group).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn groups(&self) -> impl Iterator<Item = (Group, &GroupModel)> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &GroupModel)> {
         self.groups.iter().map(|(&group, model)| (group, model))
     }
 
-    pub(crate) fn recovered(&self) -> BTreeMap<Group, Recovered> {
+    pub(crate) fn recovered(&self) -> BTreeMap<GroupId, Recovered> {
         self.groups.iter().map(|(&group, model)| (group, model.recovered())).collect()
     }
 }

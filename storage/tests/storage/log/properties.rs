@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use quorate_replicator::GroupId;
 use quorate_storage::{
-    Disk, Group, Keep, Log, LogError, LogMode, LogReader, MemoryDisk, OpenMode, Opening, Record,
+    Disk, Keep, Log, LogError, LogMode, LogReader, MemoryDisk, OpenMode, Opening, Record,
     Recovered, SimDisk,
 };
 
@@ -50,7 +51,7 @@ fn act() -> impl Strategy<Value = Act> {
 }
 
 /// Checks that floors filter the recovered records, and do not affect readers.
-fn check_floors(disk: &SimDisk, found: &BTreeMap<Group, Recovered>, reader: LogReader) {
+fn check_floors(disk: &SimDisk, found: &BTreeMap<GroupId, Recovered>, reader: LogReader) {
     for up in [0, 1, 3, 100] {
         let floors: BTreeMap<_, _> =
             found.iter().map(|(&g, found)| (g, found.first + up)).collect();
@@ -89,7 +90,7 @@ proptest! {
         for act in acts {
             match act {
                 Act::Step(group, step) => {
-                    let group = Group::new(group);
+                    let group = GroupId::new(group);
                     let model = Model::of(&progress.submitted);
                     if let Some(record) = step.record(group, &model) {
                         progress.submit(&mut log, group, &[record], false).unwrap();
@@ -170,7 +171,7 @@ fn a_decision_for_another_candidate_voids_the_one_before() {
     let records =
         [put(1, 1, 10), put(2, 1, 10), decide(1, 2), put(1, 2, 10), decide(3, 4), put(3, 4, 10)];
     for record in records {
-        progress.submit(&mut log, Group::new(0), &[record], true).unwrap();
+        progress.submit(&mut log, GroupId::new(0), &[record], true).unwrap();
         progress.commit(&mut log).unwrap();
         let (again, found) = open(&disk.fork(Keep::All)).unwrap();
         assert_eq!(progress.prefix(&found), Some(progress.submitted.len()));

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 use quorate_storage::{
-    Disk, Fault, Group, Health, Keep, Log, LogConfig, LogError, LogMode, OpenMode, Opening, Record,
+    Disk, Fault, Health, Keep, Log, LogConfig, LogError, LogMode, OpenMode, Opening, Record,
     Recovered, SECTOR_BYTES, SimDisk,
 };
 
@@ -42,7 +43,7 @@ fn filled(segments_wanted: usize, close: bool) -> (SimDisk, Progress) {
         index += 1;
         let state = Record::State(Bytes::from(index.to_string()));
         let records = [put(index, 0, 300), put(index, 1, 200), state];
-        progress.submit(&mut log, Group::new(1), &records, true).unwrap();
+        progress.submit(&mut log, GroupId::new(1), &records, true).unwrap();
         progress.commit(&mut log).unwrap();
     }
     if close {
@@ -51,7 +52,7 @@ fn filled(segments_wanted: usize, close: bool) -> (SimDisk, Progress) {
     (disk, progress)
 }
 
-fn is_whole(progress: &Progress, found: &BTreeMap<Group, Recovered>) -> bool {
+fn is_whole(progress: &Progress, found: &BTreeMap<GroupId, Recovered>) -> bool {
     Model::of(&progress.submitted).recovered() == *found
 }
 
@@ -75,7 +76,7 @@ fn cut_everywhere(workload: &Workload, keep: Keep) -> u64 {
         });
         // Writes after the recovery must survive another crash.
         let mut progress = progress.after_crash(kept);
-        progress.submit(&mut log, Group::new(9), &[put(1, 0, 50)], true).unwrap();
+        progress.submit(&mut log, GroupId::new(9), &[put(1, 0, 50)], true).unwrap();
         progress.commit(&mut log).unwrap();
         while log.maintain().unwrap() {}
         drop(log);
@@ -103,7 +104,7 @@ fn must_01_a_failure_at_any_operation_is_sticky() {
                 assert!(matches!(error, LogError::Faulted { .. }), "fault at {at}: {error}");
                 let ops = disk.ops();
                 let submitted = progress.submitted.len();
-                let again = progress.submit(&mut log, Group::new(0), &[put(1, 0, 1)], true);
+                let again = progress.submit(&mut log, GroupId::new(0), &[put(1, 0, 1)], true);
                 assert!(matches!(again, Err(LogError::Faulted { .. })));
                 assert!(matches!(log.commit(), Err(LogError::Faulted { .. })));
                 assert!(matches!(log.maintain(), Err(LogError::Faulted { .. })));
@@ -128,7 +129,7 @@ fn must_01_a_failure_at_any_operation_is_sticky() {
 fn must_01_records_of_a_failed_sync_are_never_acknowledged() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     log.submit(group, vec![(1, true, put(1, 0, 100))]).unwrap();
     assert!(log.commit_write().unwrap());
     disk.fail_at(disk.ops(), Fault::Eio);
@@ -224,7 +225,7 @@ fn must_03_stale_bytes_of_a_recycled_segment_are_never_valid() {
     let mut recycled = 0;
     for index in 1..400 {
         let trim = Record::Trim { below: index };
-        progress.submit(&mut log, Group::new(1), &[put(index, 0, 700), trim], true).unwrap();
+        progress.submit(&mut log, GroupId::new(1), &[put(index, 0, 700), trim], true).unwrap();
         let before = segments(&disk);
         progress.commit(&mut log).unwrap();
         while log.maintain().unwrap() {}
@@ -242,7 +243,7 @@ fn must_03_stale_bytes_of_a_recycled_segment_are_never_valid() {
 fn must_03_segment_is_released_only_after_a_durable_block() {
     let (disk, progress) = filled(3, false);
     let (mut log, _) = open(&disk).unwrap();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let known = progress.submitted.len();
     let mut restarted = progress.after_crash(known);
     restarted.submit(&mut log, group, &[Record::Trim { below: 1000 }], true).unwrap();
@@ -322,7 +323,7 @@ fn must_04_losing_unsynced_names_loses_no_record() {
 fn must_05_a_vote_is_durable_when_it_is_reported_and_keeps_its_order() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let mut votes = Vec::new();
     for round in 0..60_u64 {
         let note = Bytes::from(format!("vote of round {round}"));
@@ -355,7 +356,7 @@ fn must_05_a_vote_is_durable_when_it_is_reported_and_keeps_its_order() {
 
 #[test]
 fn must_05_votes_too_large_for_a_head_do_not_stop_the_log() {
-    let (stuck, other) = (Group::new(0), Group::new(1));
+    let (stuck, other) = (GroupId::new(0), GroupId::new(1));
     let mut submissions = Vec::new();
     for round in 0..30_u8 {
         // Heads with the notes of a height and heads without them take turns.
@@ -396,9 +397,9 @@ fn must_05_oversized_states_recover_with_larger_segments() {
         index += 1;
         for group in 0..6 {
             let state = Record::State(Bytes::from(vec![group as u8; 1700]));
-            progress.submit(&mut log, Group::new(group), &[state], true).unwrap();
+            progress.submit(&mut log, GroupId::new(group), &[state], true).unwrap();
         }
-        progress.submit(&mut log, Group::new(9), &[put(index, 0, 900)], true).unwrap();
+        progress.submit(&mut log, GroupId::new(9), &[put(index, 0, 900)], true).unwrap();
         if let Err(error) = progress.commit(&mut log) {
             break error.to_string();
         }
@@ -412,7 +413,7 @@ fn must_05_oversized_states_recover_with_larger_segments() {
     let (mut log, found) = opened.unwrap();
     let known = progress.prefix(&found).expect("all that was durable is there");
     let mut progress = progress.after_crash(known);
-    progress.submit(&mut log, Group::new(9), &[put(index + 1, 0, 900)], true).unwrap();
+    progress.submit(&mut log, GroupId::new(9), &[put(index + 1, 0, 900)], true).unwrap();
     progress.commit(&mut log).unwrap();
     let (_, found) = open(&disk.fork(Keep::None)).unwrap();
     assert!(is_whole(&progress, &found));
@@ -420,7 +421,7 @@ fn must_05_oversized_states_recover_with_larger_segments() {
 
 #[test]
 fn must_05_votes_from_before_a_head_without_notes_are_found() {
-    let [many, few, old, other] = [0, 1, 2, 3].map(Group::new);
+    let [many, few, old, other] = [0, 1, 2, 3].map(GroupId::new);
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let mut progress = Progress::default();
@@ -454,7 +455,7 @@ fn must_05_votes_from_before_a_head_without_notes_are_found() {
 
 #[test]
 fn must_06_reset_and_state_are_atomic() {
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let before: Vec<Record> = (1..=6).map(|index| put(index, 0, 200)).collect();
     let reset = vec![
         Record::Reset { index: 100 },
@@ -503,7 +504,7 @@ fn must_08_a_full_disk_leaves_a_reserve_and_heals() {
     let (mut log, _) = open(&disk).unwrap();
     while log.maintain().unwrap() {}
     disk.set_capacity(Some(disk.used()));
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let mut progress = Progress::default();
     let mut index = 0;
     // Submit proposals while the log is healthy.
@@ -565,7 +566,7 @@ fn fill_with_trims(last_of: Option<u32>) -> (u32, Health) {
     let (mut log, _) = open(&disk).unwrap();
     while log.maintain().unwrap() {}
     disk.set_capacity(Some(disk.used()));
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let mut progress = Progress::default();
     let mut index = 1;
     while progress.submit(&mut log, group, &[put(index, 0, 900)], true).is_ok() {
@@ -640,7 +641,7 @@ fn must_08_room_for_a_part_of_a_segment_uses_up_no_reserve() {
     let (mut log, _) = opened.unwrap();
     while log.maintain().unwrap() {}
     disk.set_capacity(Some(disk.used() + 8192));
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let mut progress = Progress::default();
     let mut index = 1;
     for _ in 0..200 {
@@ -662,7 +663,7 @@ fn must_08_log_recovers_from_the_open_file_limit() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let mut progress = Progress::default();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let mut index = 0;
     for _ in 0..3 {
         while log.maintain().unwrap() {}
@@ -700,7 +701,7 @@ fn must_08_log_recovers_from_the_open_file_limit() {
 fn must_08_full_disk_heals_despite_an_idle_group() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
-    let (idle, busy) = (Group::new(0), Group::new(1));
+    let (idle, busy) = (GroupId::new(0), GroupId::new(1));
     let mut progress = Progress::default();
     progress.submit(&mut log, idle, &[put(1, 0, 100)], true).unwrap();
     progress.commit(&mut log).unwrap();
@@ -753,10 +754,10 @@ fn must_09_a_disk_that_becomes_read_only_is_a_fault() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let mut progress = Progress::default();
-    progress.submit(&mut log, Group::new(1), &[put(1, 0, 10)], true).unwrap();
+    progress.submit(&mut log, GroupId::new(1), &[put(1, 0, 10)], true).unwrap();
     progress.commit(&mut log).unwrap();
     disk.set_read_only(true);
-    progress.submit(&mut log, Group::new(1), &[put(2, 0, 10)], true).unwrap();
+    progress.submit(&mut log, GroupId::new(1), &[put(2, 0, 10)], true).unwrap();
     assert!(matches!(progress.commit(&mut log), Err(LogError::Faulted { .. })));
     disk.set_read_only(false);
     assert!(matches!(log.commit(), Err(LogError::Faulted { .. })), "the fault is permanent");
@@ -769,7 +770,7 @@ fn must_09_a_log_on_a_read_only_disk_can_be_read() {
     let opened = Log::open(Arc::new(disk.clone()), config(), &opening(LogMode::ReadOnly));
     let (mut log, found) = opened.unwrap();
     assert!(is_whole(&progress, &found));
-    let refused = log.submit(Group::new(1), vec![(1, true, put(1, 0, 1))]);
+    let refused = log.submit(GroupId::new(1), vec![(1, true, put(1, 0, 1))]);
     assert!(matches!(refused, Err(LogError::ReadOnly)));
     assert!(matches!(log.maintain(), Err(LogError::ReadOnly)));
 }
@@ -796,7 +797,7 @@ fn must_09_damage_found_while_reading_names_the_group() {
             disk.flip_bits(path, at, 0xff);
         }
     }
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let error = reader.read(group, 1..10, usize::MAX).unwrap_err();
     assert!(
         matches!(error, LogError::Corrupt { segment: 1, group: Some(found), .. } if found == group),
@@ -808,7 +809,7 @@ fn must_09_damage_found_while_reading_names_the_group() {
 #[test]
 fn must_09_reader_detects_misdirected_writes() {
     let (disk, _) = filled(3, true);
-    let (group, path) = (Group::new(1), &segments(&disk)[0]);
+    let (group, path) = (GroupId::new(1), &segments(&disk)[0]);
     let read = |log: &Log| log.reader().read(group, 1..10, usize::MAX);
     let right = read(&open_with(&copy_of(&disk), 0).unwrap().0).unwrap();
     let bytes = disk.files()[path].clone();
@@ -852,17 +853,17 @@ fn assert_log_stays_bounded(config: &LogConfig, old: &[Record]) {
     let disk = SimDisk::new(1);
     let opened =
         Log::open(Arc::new(disk.clone()), config.clone(), &opening(LogMode::Create)).unwrap();
-    let (mut log, mut progress, idle) = (opened.0, Progress::default(), Group::new(0));
+    let (mut log, mut progress, idle) = (opened.0, Progress::default(), GroupId::new(0));
     // Interleave the records with those of another group.
     for (round, record) in (1..).zip(old) {
         progress.submit(&mut log, idle, std::slice::from_ref(record), true).unwrap();
-        progress.submit(&mut log, Group::new(20), &[put(round, 0, 900)], true).unwrap();
+        progress.submit(&mut log, GroupId::new(20), &[put(round, 0, 900)], true).unwrap();
         progress.commit(&mut log).unwrap();
     }
     let trim = Record::Trim { below: old.len() as u64 + 1 };
-    progress.submit(&mut log, Group::new(20), &[trim], true).unwrap();
+    progress.submit(&mut log, GroupId::new(20), &[trim], true).unwrap();
     for round in 0..300 {
-        let hot = Group::new(1 + round % 9);
+        let hot = GroupId::new(1 + round % 9);
         let index = u64::from(1 + round / 9);
         let records = [put(index, 0, 900), Record::Trim { below: index }];
         progress.submit(&mut log, hot, &records, true).unwrap();
@@ -910,7 +911,7 @@ fn must_13_the_notes_of_decided_indexes_are_not_kept() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let mut progress = Progress::default();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let notes_of = |index| (0..8).map(move |_| Record::Note { index, note: Bytes::from("vote") });
     for index in 1..=200 {
         let mut records = vec![put(index, 1, 50)];
@@ -935,7 +936,7 @@ fn must_13_live_records_are_not_copied_endlessly() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let mut progress = Progress::default();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     for index in 1..=200 {
         progress.submit(&mut log, group, &[put(index, 0, 900)], true).unwrap();
         progress.commit(&mut log).unwrap();
@@ -953,8 +954,8 @@ fn must_13_live_records_are_not_copied_endlessly() {
 
 #[test]
 fn must_13_a_power_cut_while_records_are_copied_forward_loses_none() {
-    let idle = Group::new(0);
-    let mut submissions: Vec<(Group, Vec<Record>, bool)> = vec![(
+    let idle = GroupId::new(0);
+    let mut submissions: Vec<(GroupId, Vec<Record>, bool)> = vec![(
         idle,
         vec![
             put(1, 1, 100),
@@ -967,7 +968,7 @@ fn must_13_a_power_cut_while_records_are_copied_forward_loses_none() {
     )];
     for index in 1..=90 {
         let records = vec![put(index, 0, 900), Record::Trim { below: index }];
-        submissions.push((Group::new(1), records, true));
+        submissions.push((GroupId::new(1), records, true));
     }
     let workload = Workload { submissions };
     // Cut the power once at each operation; the seed selects the surviving sectors.
@@ -1000,13 +1001,13 @@ fn assert_recovers_after_index_gap(segments_kept: usize) {
     let mut unpinned = config();
     unpinned.pinned_bytes_max = u64::MAX;
     let open = |disk: SimDisk, floor| {
-        let floors = BTreeMap::from([(Group::new(1), floor)]);
+        let floors = BTreeMap::from([(GroupId::new(1), floor)]);
         let opening = Opening { floors, ..opening(LogMode::Create) };
         Log::open(Arc::new(disk), unpinned.clone(), &opening)
     };
     let (mut log, _) = open(disk.clone(), 0).unwrap();
     let mut progress = Progress::default();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let many: Vec<Record> = (1..=30_000).map(|index| put(index, 0, 0)).collect();
     progress.submit(&mut log, group, &many, true).unwrap();
     progress.commit(&mut log).unwrap();
@@ -1060,7 +1061,7 @@ fn must_14_the_largest_block_fits_behind_the_largest_head() {
     let opened = Log::open(Arc::new(disk.clone()), config, &opening(LogMode::Create));
     let (mut log, _) = opened.unwrap();
     let mut progress = Progress::default();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     progress.submit(&mut log, group, &[Record::State(vec![1; 6100].into())], true).unwrap();
     progress.commit(&mut log).unwrap();
     let many: Vec<Record> = (1..=1000).map(|index| put(index, 0, 64)).collect();
@@ -1081,7 +1082,7 @@ fn must_14_large_index_that_was_cut_is_valid() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let mut progress = Progress::default();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let many: Vec<Record> = (1..=30_000).map(|index| put(index, 0, 0)).collect();
     progress.submit(&mut log, group, &many, true).unwrap();
     let note = Record::Note { index: 1, note: Bytes::from("note") };
@@ -1099,7 +1100,7 @@ fn must_14_oversized_records_are_refused_and_large_submissions_are_split() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let mut progress = Progress::default();
-    let group = Group::new(1);
+    let group = GroupId::new(1);
     let too_large = progress.submit(&mut log, group, &[put(1, 0, 10), put(2, 0, 9000)], true);
     assert!(matches!(too_large, Err(LogError::TooLarge { .. })));
     assert!(!log.has_pending(), "no write was queued");

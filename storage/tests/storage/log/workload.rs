@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_replicator::GroupId;
 use quorate_storage::{
-    Body, Disk, Entry, Group, Log, LogConfig, LogError, LogMode, Opening, Record, Recovered, Seq,
-    SimDisk, Tag,
+    Body, Disk, Entry, Log, LogConfig, LogError, LogMode, Opening, Record, Recovered, Seq, SimDisk,
+    Tag,
 };
 
 use super::model::Model;
@@ -27,7 +28,7 @@ pub(crate) fn config() -> LogConfig {
     config
 }
 
-pub(crate) type Opened = Result<(Log, BTreeMap<Group, Recovered>), LogError>;
+pub(crate) type Opened = Result<(Log, BTreeMap<GroupId, Recovered>), LogError>;
 
 pub(crate) fn open(disk: &SimDisk) -> Opened {
     Log::open(Arc::new(disk.clone()), config(), &opening(LogMode::Create))
@@ -104,7 +105,7 @@ impl Step {
     }
 
     /// Returns the record for this step, or `None` if the group's state does not allow it.
-    pub(crate) fn record(&self, group: Group, model: &Model) -> Option<Record> {
+    pub(crate) fn record(&self, group: GroupId, model: &Model) -> Option<Record> {
         let model = model.group(group);
         let last = model.last();
         let undecided = (model.first..=last).find(|index| !model.decided.contains_key(index));
@@ -134,7 +135,7 @@ impl Step {
 /// Submissions of records, each with whether it asks for a flush.
 #[derive(Clone, Debug)]
 pub(crate) struct Workload {
-    pub(crate) submissions: Vec<(Group, Vec<Record>, bool)>,
+    pub(crate) submissions: Vec<(GroupId, Vec<Record>, bool)>,
 }
 
 impl Workload {
@@ -143,7 +144,7 @@ impl Workload {
         let mut model = Model::default();
         let mut made = Vec::new();
         while made.len() < submissions {
-            let group = Group::new(rng.u32(..3));
+            let group = GroupId::new(rng.u32(..3));
             let mut records = Vec::new();
             for _ in 0..rng.u32(1..5) {
                 if let Some(record) = Step::random(&mut rng).record(group, &model) {
@@ -158,7 +159,7 @@ impl Workload {
         Self { submissions: made }
     }
 
-    pub(crate) fn records(&self) -> Vec<(Group, Record)> {
+    pub(crate) fn records(&self) -> Vec<(GroupId, Record)> {
         let records = self.submissions.iter();
         records.flat_map(|(g, records, _)| records.iter().map(move |r| (*g, r.clone()))).collect()
     }
@@ -168,11 +169,11 @@ impl Workload {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
     /// All records that were submitted, in order.
-    pub(crate) submitted: Vec<(Group, Record)>,
+    pub(crate) submitted: Vec<(GroupId, Record)>,
     /// The length of the durable prefix of `submitted`.
     pub(crate) acked: usize,
-    seqs: BTreeMap<Group, Seq>,
-    waiting: Vec<(Group, Seq)>,
+    seqs: BTreeMap<GroupId, Seq>,
+    waiting: Vec<(GroupId, Seq)>,
 }
 
 impl Progress {
@@ -180,7 +181,7 @@ impl Progress {
     pub(crate) fn submit(
         &mut self,
         log: &mut Log,
-        group: Group,
+        group: GroupId,
         records: &[Record],
         flush: bool,
     ) -> Result<(), LogError> {
@@ -209,8 +210,8 @@ impl Progress {
         Ok(())
     }
 
-    pub(crate) fn durable(&mut self, durable: &[(Group, Seq)]) {
-        let upto: BTreeMap<Group, Seq> = durable.iter().copied().collect();
+    pub(crate) fn durable(&mut self, durable: &[(GroupId, Seq)]) {
+        let upto: BTreeMap<GroupId, Seq> = durable.iter().copied().collect();
         let before = self.waiting.len();
         self.waiting.retain(|(group, seq)| upto.get(group).is_none_or(|upto| seq > upto));
         self.acked += before - self.waiting.len();
@@ -224,7 +225,7 @@ impl Progress {
 
     /// Returns the length of the prefix of `submitted` that matches `found`. Returns `None` unless
     /// such a prefix exists and includes all acknowledged records.
-    pub(crate) fn prefix(&self, found: &BTreeMap<Group, Recovered>) -> Option<usize> {
+    pub(crate) fn prefix(&self, found: &BTreeMap<GroupId, Recovered>) -> Option<usize> {
         let mut model = Model::of(&self.submitted[..self.acked]);
         for upto in self.acked..=self.submitted.len() {
             if upto > self.acked {

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quorate_driver_api::Now;
+use quorate_driver_api::{Index, Now};
 use quorate_replicator::{NodeId, PeerStatus};
-use quorate_storage::Index;
 
 use crate::engine::view::View;
 

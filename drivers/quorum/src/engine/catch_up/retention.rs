@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_storage::Index;
+use quorate_driver_api::Index;
 
 use super::peers::{Peer, Peers};
 use crate::engine::view::View;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_driver_api::{Now, Outgoing, Output};
+use quorate_driver_api::{Entry, Now, Outgoing, Output};
 use quorate_replicator::NodeId;
-use quorate_storage::Entry;
 
 use super::peers::Peers;
 use crate::engine::gate::Gate;

@@ -21,9 +21,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_certificate::{FaultModel, Signature, ValidatorSet};
-use quorate_driver_api::{Now, Output};
+use quorate_driver_api::{Index, Now, Output, Seal};
 use quorate_replicator::NodeId;
-use quorate_storage::{Index, Seal};
 
 use super::peers::Peers;
 use crate::engine::view::View;
@@ -230,10 +229,9 @@ impl SealedCheckpoint {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::{ChainId, Genesis, Scheme, VALIDATORS_MAX};
-    use quorate_driver_api::{Checkpointed, Deliver, Engine, Input, Opening};
+    use quorate_driver_api::{Checkpointed, Deliver, Engine, Input, Opening, Recovered};
     use quorate_engine::SnapshotOffer;
     use quorate_replicator::GroupId;
-    use quorate_storage::Recovered;
 
     use super::*;
     use crate::attestation::{encode, statement};

@@ -1,8 +1,8 @@
 //! Verification of the heights and snapshots that peers send.
 
 use quorate_certificate::{Certificate, PublicKey, Signature, verify_header_by};
+use quorate_driver_api::{Entry, Index, Seal, Tag};
 use quorate_replicator::planted;
-use quorate_storage::{Entry, Index, Seal, Tag};
 
 use crate::attestation;
 use crate::engine::decision::{Decision, header_of};

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_certificate::{Header, ValueId};
-use quorate_driver_api::Output;
+use quorate_driver_api::{Body, Entry, Output, Record, Tag};
 use quorate_replicator::planted;
-use quorate_storage::{Body, Entry, Record, Tag};
 
 use crate::engine::gate::Gate;
 use crate::engine::tickets::Tickets;

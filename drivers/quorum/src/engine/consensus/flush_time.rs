@@ -8,9 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_driver_api::{Now, Output};
+use quorate_driver_api::{Now, Output, Seq};
 use quorate_replicator::NodeId;
-use quorate_storage::Seq;
 
 use crate::engine::send;
 use crate::engine::view::View;

@@ -74,7 +74,7 @@ impl FutureMessages {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_storage::Body;
+    use quorate_driver_api::Body;
 
     use super::*;
     use crate::engine::testing::{first_of_four, header_after, key};

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use quorate_certificate::{Certificate, ValueId};
-use quorate_driver_api::{DecodedBatch, Outgoing, Output, TimerId, Verdict};
+use quorate_driver_api::{Body, DecodedBatch, Outgoing, Output, Record, TimerId, Verdict};
 use quorate_replicator::{NodeId, planted};
-use quorate_storage::{Body, Record};
 
 use super::candidates::Candidate;
 use super::state::Consensus;
@@ -381,8 +380,7 @@ impl ConsensusHandler<'_> {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::{FaultModel, Header};
-    use quorate_driver_api::{Input, Opening};
-    use quorate_storage::{Entry, Recovered, Tag};
+    use quorate_driver_api::{Entry, Input, Opening, Recovered, Tag};
 
     use super::*;
     use crate::engine::testing::{self, Voter, decided_after, header_after, key, open, opening};

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_certificate::{Header, ValueId};
-use quorate_driver_api::{Now, Output, TimerId};
+use quorate_driver_api::{Body, Entry, Now, Output, TimerId};
 use quorate_replicator::{LogTime, NodeId};
-use quorate_storage::{Body, Entry};
 
 use super::candidates::Candidates;
 use super::flush_time::FlushTime;

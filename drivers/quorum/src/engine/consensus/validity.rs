@@ -1,7 +1,7 @@
 //! The rules by which a batch extends the chain of decided heights.
 
 use quorate_certificate::{ChangeProposal, Header, body_hash, is_provable};
-use quorate_storage::Body;
+use quorate_driver_api::Body;
 
 use crate::calls::Calls;
 use crate::engine::view::View;

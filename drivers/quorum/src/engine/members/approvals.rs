@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use quorate_certificate::{ChangeProposal, Signature};
+use quorate_driver_api::Body;
 use quorate_replicator::NodeId;
-use quorate_storage::Body;
 
 use crate::engine::view::View;
 

@@ -9,21 +9,9 @@ pub type Index = u64;
 /// suffix.
 pub type Seq = u64;
 
-/// Identifies a group in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Group(u32);
-
-impl Group {
-    /// The group with this number.
-    pub const fn new(number: u32) -> Self {
-        Self(number)
-    }
-
-    /// The number, for encodings.
-    pub const fn number(self) -> u32 {
-        self.0
-    }
-}
+/// A collision-resistant hash of a checkpoint's replicated state: its index, state metadata,
+/// history hash and all pairs.
+pub type Seal = [u8; 32];
 
 /// Distinguishes the candidates at an index. `(index, tag)` identifies one entry forever.
 ///
