@@ -37,11 +37,11 @@ seed number driver="local":
 
 # Fuzz one target, or list the targets.
 fuzz target="" seconds="60":
-    fuzz/run {{target}} {{ if target == "" { "" } else { seconds } }}
+    tests/fuzz/run {{target}} {{ if target == "" { "" } else { seconds } }}
 
-# Search for each planted bug, and update sim/planted/README.md.
+# Search for each planted bug, and update tests/planted/README.md.
 planted:
-    sim/planted/run --planted --jobs 2 --table sim/planted/README.md
+    tests/planted/run --planted --jobs 2 --table tests/planted/README.md
 
 # Run all benchmarks, or those whose id contains `only`.
 bench only="":

@@ -5,7 +5,7 @@
 //! cargo run --example custom_driver -- --connect quorate-dev/client/client.toml status
 //! ```
 //!
-//! `conformance/tests/suites/example.rs` runs the engine suite on the driver.
+//! `tests/conformance/tests/suites/example.rs` runs the engine suite on the driver.
 
 #[path = "custom_driver/primary.rs"]
 mod primary;

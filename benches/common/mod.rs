@@ -5,7 +5,7 @@
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod contest;
-#[path = "../../host/tests/support/counter.rs"]
+#[path = "../../host/runtime/tests/support/counter.rs"]
 mod counter;
 pub(crate) mod counting_disk;
 pub(crate) mod keys;
@@ -13,7 +13,7 @@ pub(crate) mod machine;
 pub(crate) mod median;
 pub(crate) mod meter;
 pub(crate) mod network;
-#[path = "../../host/tests/support/cluster.rs"]
+#[path = "../../host/runtime/tests/support/cluster.rs"]
 mod nodes;
 pub(crate) mod raw_writer;
 pub(crate) mod typed;

@@ -1,7 +1,7 @@
-//! The hook for the deliberate bugs of `sim/planted`.
+//! The hook for the deliberate bugs of `tests/planted`.
 
 /// Marks the site of a deliberate bug. Expands to nothing, except in the build of
-/// `sim/planted/run`.
+/// `tests/planted/run`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! planted {

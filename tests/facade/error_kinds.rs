@@ -21,10 +21,10 @@ use quorate::{
 
 /// The sources whose public errors all reach the user.
 const EXPORTED: [&str; 6] =
-    ["src", "replicator/src", "shard/src", "services", "client/src", "backup/src"];
+    ["src", "replicator/src", "shard/store/src", "services", "client/src", "server/backup/src"];
 
 /// The sources of which the facade exports only the items that it names.
-const PARTLY_EXPORTED: [&str; 3] = ["host/src", "transports/memory/src", "transports/network/src"];
+const PARTLY_EXPORTED: [&str; 3] = ["host/runtime/src", "transports/memory/src", "transports/network/src"];
 
 /// Returns the text of all Rust files under `path`, without white space.
 fn source(path: &Path) -> String {

@@ -1,7 +1,7 @@
 //! Tests that read the sources, manifests and pages of the workspace.
 
 mod architecture;
-#[path = "../../conformance/src/sources.rs"]
+#[path = "../conformance/src/sources.rs"]
 #[expect(unreachable_pub, reason = "the file belongs to a library")]
 mod sources;
 mod tidy;

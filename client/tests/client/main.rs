@@ -2,19 +2,19 @@
 
 #[path = "support/client_cluster.rs"]
 mod client_cluster;
-#[path = "../../../host/tests/support/cluster.rs"]
+#[path = "../../../host/runtime/tests/support/cluster.rs"]
 mod cluster;
 #[path = "support/no_peers.rs"]
 mod no_peers;
-#[path = "../../../host/tests/support/quorum_cluster.rs"]
+#[path = "../../../host/runtime/tests/support/quorum_cluster.rs"]
 mod quorum_cluster;
-#[path = "../../../host/tests/support/raft_cluster.rs"]
+#[path = "../../../host/runtime/tests/support/raft_cluster.rs"]
 mod raft_cluster;
 #[path = "support/served.rs"]
 mod served;
-#[path = "../../../host/tests/support/suite.rs"]
+#[path = "../../../host/runtime/tests/support/suite.rs"]
 mod suite;
-#[path = "../../../host/tests/support/volume.rs"]
+#[path = "../../../host/runtime/tests/support/volume.rs"]
 mod volume;
 
 mod authorizer;

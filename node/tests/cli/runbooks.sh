@@ -18,7 +18,7 @@ curl() {
         --retry-all-errors "$@"
 }
 
-# Building the real one needs Go; `services/etcd/check` runs it. This uses the same port and files.
+# Building the real one needs Go; `server/etcd/check` runs it. This uses the same port and files.
 etcdctl() {
     url=$2 tls=
     shift 2

@@ -4,7 +4,7 @@
 //! five seconds in which a client must open a connection. But a cluster waits for about two thirds
 //! of its test, so one for each core would leave the machine idle.
 
-#[path = "../../../host/tests/support/turn.rs"]
+#[path = "../../../host/runtime/tests/support/turn.rs"]
 mod turn;
 
 use std::thread::available_parallelism;

@@ -15,7 +15,7 @@ fn layers() -> Vec<&'static str> {
 #[test]
 fn no_layer_of_the_store_uses_a_higher_one() {
     let (layers, mut modules) = (layers(), Crate::default());
-    modules.read(Vec::new(), root().join("shard/src/lib.rs"));
+    modules.read(Vec::new(), root().join("shard/store/src/lib.rs"));
     let height = |path: &[String]| {
         let position = layers.iter().position(|layer| *layer == path[0]);
         position.unwrap_or_else(|| panic!("add `{}` to the layers in ARCHITECTURE.md", path[0]))

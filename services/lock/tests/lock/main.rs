@@ -3,7 +3,7 @@
 mod client;
 mod election;
 mod fork;
-#[path = "../../../../shard/tests/support/harness.rs"]
+#[path = "../../../../shard/store/tests/support/harness.rs"]
 mod harness;
 mod hostile;
 mod inspection;

@@ -1,1 +1,0 @@
-../../node/src/keys/ndjson.rs
