@@ -2,9 +2,6 @@
 
 pub use quorate_driver_api::permit_founding;
 #[cfg(feature = "hosted")]
-#[doc(hidden)]
-pub use quorate_engine::{Obstacle, Skip};
-#[cfg(feature = "hosted")]
 pub use quorate_host::{
     DataDirInfo, Difference, DifferenceKind, GroupRestored, GroupSwitched, MakeMachine,
     MomentFilter, Rehearsal, RehearsalReport, ReplayedFrame, ReplayedOutcome, RestoreInput,
@@ -13,6 +10,9 @@ pub use quorate_host::{
 #[cfg(feature = "hosted")]
 #[doc(hidden)]
 pub use quorate_host::{Notes, repair, shell_word, undo_repair};
+#[cfg(feature = "hosted")]
+#[doc(hidden)]
+pub use quorate_host_core::{Obstacle, Skip};
 
 #[doc(hidden)]
 pub use crate::revocations::store_revocations;

@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 
 #[cfg(feature = "hosted")]
-use quorate_engine::engine::EngineDriver;
+use quorate_driver_api::EngineDriver;
 use quorate_replicator::Registry;
 #[cfg(feature = "hosted")]
 use quorate_replicator::{Capabilities, Capability, OpenError};

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
+use quorate_driver_api::EngineDriver;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_driver_raft::{RaftConfig, RaftDriver};
-use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Backend, Driver, Durability, GroupId, NodeId, Session, ShardKey, StateMachine,

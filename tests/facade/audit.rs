@@ -11,9 +11,9 @@ use quorate::certificate::{
     VoteType, audit_history, body_hash, vote_bytes,
 };
 use quorate::{GroupId, NodeId};
+use quorate_driver_api::{EngineDriver as _, Input, Opening, Output};
 use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
-use quorate_engine::engine::{EngineDriver as _, Input, Opening, Output};
 use quorate_replicator::GroupId;
 use quorate_storage::{
     Body, DataDir, DataMode, Entry, Identity, LogConfig, RealDisk, Record, Recovered, Tag,

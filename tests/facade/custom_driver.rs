@@ -7,8 +7,8 @@ use quorate::kv::{PutOptions, ReadOptions};
 use quorate::{
     Capabilities, Config, Drivers, GroupId, NodeBuilder, NodeError, OpenError, ShardKey, Tolerance,
 };
+use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::engine::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
 
 /// The local engine under another name.
 #[derive(Clone)]

@@ -24,7 +24,8 @@ const EXPORTED: [&str; 6] =
     ["src", "replicator/src", "shard/store/src", "services", "client/src", "server/backup/src"];
 
 /// The sources of which the facade exports only the items that it names.
-const PARTLY_EXPORTED: [&str; 3] = ["host/runtime/src", "transports/memory/src", "transports/network/src"];
+const PARTLY_EXPORTED: [&str; 3] =
+    ["host/runtime/src", "transports/memory/src", "transports/network/src"];
 
 /// Returns the text of all Rust files under `path`, without white space.
 fn source(path: &Path) -> String {

@@ -9,13 +9,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::{
-    Answer, BatchEncoder, BatchHead, CoreConfig, Effects, HistoryHash, HostCore, ProtocolVersion,
-    Responders, Start,
-};
 use quorate_events::Events;
 use quorate_events::protocol::{APPEND, SAVE};
+use quorate_host_core::{Answer, CoreConfig, Effects, HostCore, Responders, Start};
 use quorate_lock::LockExtension;
 use quorate_lock::protocol::ACQUIRE;
 use quorate_replicator::{

@@ -8,7 +8,7 @@ use quorate_certificate::{
     BodyKind, Certificate, FaultModel, FrameProof, Genesis, Header, Scheme, SigningKey, Validator,
     VoteType, body_hash, verify_certificate, vote_bytes,
 };
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
+use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{Frame, FrameId, LogTime, SessionId, ShardKey};
 
 fn signatures(criterion: &mut Criterion) {

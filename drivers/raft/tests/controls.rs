@@ -10,7 +10,7 @@ use quorate_driver_api::{
     ReadAnswer,
 };
 use quorate_driver_raft::{RaftConfig, RaftDriver};
-use quorate_engine::panic_message;
+use quorate_host_core::panic_message;
 use quorate_replicator::Capabilities;
 
 /// The injected bug.

@@ -7,10 +7,10 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use quorate_driver_api::{BatchEncoder, BatchHead, DecodedBatch, HistoryHash, ProtocolVersion};
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::{
-    BatchEncoder, BatchHead, CheckpointPolicy, CoreConfig, DecodedBatch, Effects, HashedFrame,
-    HistoryHash, HostCore, ProtocolVersion, Responders, Start,
+use quorate_host_core::{
+    CheckpointPolicy, CoreConfig, Effects, HashedFrame, HostCore, Responders, Start,
 };
 use quorate_replicator::*;
 use quorate_storage::Recovered;
@@ -125,7 +125,7 @@ fn codec(criterion: &mut Criterion) {
         group.bench_function(id("hash"), |b| {
             b.iter(|| {
                 for frame in &frames {
-                    black_box(quorate_engine::PayloadHash::of(black_box(frame)));
+                    black_box(quorate_host_core::PayloadHash::of(black_box(frame)));
                 }
             });
         });

@@ -1,21 +1,12 @@
 //! The host core, which all drivers share.
 //!
-//! A driver implements [`Engine`](engine::Engine) of `quorate-driver-api`, which covers only the
+//! A driver implements [`Engine`](quorate_driver_api::Engine) of `quorate-driver-api`, which covers only the
 //! consensus protocol. [`HostCore`] turns any engine into a replicated group. It provides the frame
 //! pool, batching, sessions, log time, ordered apply, read barriers, subscriptions, checkpoints and
 //! compaction. It also proposes frames again when their proposer fails.
 //!
 //! The caller supplies the time, and carries out the core's writes and messages. So the simulator
 //! runs the same core as a node does.
-
-/// The interface that a driver implements: a re-export of [`quorate_driver_api`].
-pub mod engine {
-    pub use quorate_driver_api::{
-        Admin, Checkpointed, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus,
-        Founder, Founding, Inherited, Input, Inspector, LogWrite, Message, Now, Opening, Outgoing,
-        Output, Placed, ReadAnswer, ReadId, RetainedLog, StateHash, TimerId, Verdict,
-    };
-}
 
 mod admin;
 mod backup;
@@ -78,10 +69,6 @@ pub use peers::liveness::Liveness;
 pub use peers::peer_set::{MemberList, PeerSet};
 pub use peers::sent::Sent;
 pub use peers::wire::{Forward, Packet, PacketError, Refusal, Refused};
-pub use quorate_driver_api::{
-    BatchEncoder, BatchError, BatchHead, DecodedBatch, HISTORY_ADVICE, HistoryHash,
-    ProtocolVersion, batch_date,
-};
 pub use replay::{
     Difference, DifferenceKind, RecordedHashes, Replay, ReplayReplica, ReplayedFrame,
     ReplayedOutcome,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::engine::Founder;
-use quorate_engine::{CheckpointPolicy, CoreConfig, ProtocolVersion, Retain};
+use quorate_driver_api::{Founder, ProtocolVersion};
+use quorate_host_core::{CheckpointPolicy, CoreConfig, Retain};
 use quorate_replicator::{ClusterId, GroupId, NodeId};
 use quorate_storage::{Disk, LogConfig};
 

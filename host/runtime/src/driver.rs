@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Checkpointed, Engine, EngineDriver, Opening, Output};
-use quorate_engine::{CheckpointJob, CoreConfig, HandOver, HostCore, Start};
+use quorate_driver_api::{Checkpointed, Engine, EngineDriver, Opening, Output};
+use quorate_host_core::{CheckpointJob, CoreConfig, HandOver, HostCore, Start};
 use quorate_replicator::{Capabilities, Env, GroupId, NodeId, OpenError};
 use quorate_storage::{CheckpointMeta, Record, Recovered};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use quorate_engine::engine::EngineDriver;
+use quorate_driver_api::EngineDriver;
 use quorate_replicator::{Backend, Driver, Env, GroupId, OpenError, StateMachine};
 
 use crate::driver::Configured;

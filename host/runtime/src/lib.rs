@@ -57,9 +57,10 @@ pub use offline::verify::VerifyReport;
 pub use peers::snapshots::{
     OnSnapshot, SnapshotDirection, SnapshotProgress, SnapshotReport, Snapshots, SnapshotsConfig,
 };
-pub use quorate_engine::{
-    CheckpointPolicy, Difference, DifferenceKind, MomentFilter, ProtocolVersion, ReplayedFrame,
-    ReplayedOutcome, Retain, SessionLimits,
+pub use quorate_driver_api::ProtocolVersion;
+pub use quorate_host_core::{
+    CheckpointPolicy, Difference, DifferenceKind, MomentFilter, ReplayedFrame, ReplayedOutcome,
+    Retain, SessionLimits,
 };
 #[doc(hidden)]
 pub use quorate_storage::shell_word;

@@ -12,7 +12,7 @@ pub(crate) mod verify;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::{Effects, GroupStores, HostCore, RecoveredCheckpoint, Start, Stores};
+use quorate_host_core::{Effects, GroupStores, HostCore, RecoveredCheckpoint, Start, Stores};
 use quorate_replicator::{Env, GroupId, NodeId, OpenError, StateMachine};
 use quorate_storage::{DataDir, DataMode, Scrubber};
 

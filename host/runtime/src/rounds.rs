@@ -25,7 +25,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::{Backlog, Fetch, SharedLinks, catch_panic};
+use quorate_host_core::{Backlog, Fetch, SharedLinks, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 use quorate_storage::LogError;
 

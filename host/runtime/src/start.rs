@@ -5,8 +5,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::{Arc, Weak};
 
-use quorate_engine::engine::RetainedLog;
-use quorate_engine::{Backlog, DecodedBatch, RecoveredCheckpoint, SharedLinks, Stamp, Start};
+use quorate_driver_api::{DecodedBatch, RetainedLog};
+use quorate_host_core::{Backlog, RecoveredCheckpoint, SharedLinks, Stamp, Start};
 use quorate_replicator::{
     Backend, Capability, Durability, Env, Frame, GroupId, GroupStatus, OpenError, StateMachine,
     Stateless, Timeline, Transport,

@@ -28,7 +28,7 @@
 //!
 //! [`Transport`]: quorate_replicator::Transport
 //! [`Backend`]: quorate_replicator::Backend
-//! [`Engine`]: quorate_engine::engine::Engine
+//! [`Engine`]: quorate_driver_api::Engine
 //! [`Database`]: quorate_state::database::Database
 
 pub mod database;

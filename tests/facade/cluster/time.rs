@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::testing::{Cluster, TokioClock};
 use quorate::{CalendarTime, Clock, Consistency, NodeId, ShardKey};
-use quorate_engine::batch_date;
+use quorate_driver_api::batch_date;
 use tokio::time::{Instant, sleep};
 
 use super::{GROUP, MINUTE, has_key, nodes, put, start};

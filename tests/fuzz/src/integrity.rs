@@ -5,14 +5,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_engine::engine::{
-    self, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Message, Now, Opening,
-    Output, Placed,
+use quorate_driver_api::{
+    self, BatchEncoder, BatchHead, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus,
+    HistoryHash, Message, Now, Opening, Output, Placed, ProtocolVersion,
 };
-use quorate_engine::{
-    BatchEncoder, BatchHead, CoreConfig, Effects, HistoryHash, HostCore, Note, Packet,
-    ProtocolVersion, Responders, Start,
-};
+use quorate_host_core::{CoreConfig, Effects, HostCore, Note, Packet, Responders, Start};
 use quorate_replicator::application::{Application, Culprit, Digests, Review, Step};
 use quorate_replicator::{
     ApplicationHooks, Batch, Capabilities, CheckpointPairs, CheckpointReader, GroupId, LogTime,

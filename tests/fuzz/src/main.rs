@@ -12,7 +12,9 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     };
     let Some(target) = quorate_fuzz::target(&name) else {
-        eprintln!("unknown target {name:?}; run `tests/fuzz/run` without arguments to list the targets");
+        eprintln!(
+            "unknown target {name:?}; run `tests/fuzz/run` without arguments to list the targets"
+        );
         return ExitCode::from(2);
     };
     let directory = PathBuf::from(directory);

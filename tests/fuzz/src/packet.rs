@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::engine::{Admin, Message};
-use quorate_engine::{
-    BatchEncoder, BatchHead, DecodedBatch, Forward, HistoryHash, MemberList, Packet,
-    ProtocolVersion, Refusal, Refused,
+use quorate_driver_api::{
+    Admin, BatchEncoder, BatchHead, DecodedBatch, HistoryHash, Message, ProtocolVersion,
 };
+use quorate_host_core::{Forward, MemberList, Packet, Refusal, Refused};
 use quorate_replicator::{
     AdminError, CallSignature, Frame, FrameId, GroupId, LogTime, Member, MemberChange, MemberRole,
     NodeId, SessionId, ShardKey,

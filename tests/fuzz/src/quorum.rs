@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_driver_api::Message;
 use quorate_driver_quorum::{fuzzing, simulation};
-use quorate_engine::engine::Message;
 use quorate_storage::Record;
 
 use crate::genesis::{CHAIN, key};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_engine::{SnapshotHead, SnapshotOffer, SnapshotSink, fuzzing};
+use quorate_host_core::{SnapshotHead, SnapshotOffer, SnapshotSink, fuzzing};
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{MemoryDisk, Summary, Tally};
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_certificate::{BodyKind, Header, ValueId, body_hash};
 use quorate_conformance::harness::{Group, Observer, batch};
+use quorate_driver_api::Message;
 use quorate_driver_quorum::simulation::{self, Ballot, Heard};
 use quorate_driver_quorum::{QuorumDriver, Setup};
-use quorate_engine::engine::Message;
 use quorate_replicator::{LogTime, NodeId};
 use quorate_storage::{Body, Record};
 

@@ -48,7 +48,7 @@ use std::hash::{DefaultHasher, Hash};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use quorate_engine::engine::{Admin, Input};
+use quorate_driver_api::{Admin, Input};
 use quorate_replicator::{NodeId, OpenError, Position};
 use quorate_storage::{DataDir, Keep, Tag};
 
@@ -567,7 +567,7 @@ impl<'t> Cluster<'t> {
                 machine.corrupted = false;
                 machine.failed_starts = 0;
                 machine.last_status = invariants::LastStatus::default();
-                machine.liveness = quorate_engine::Liveness::new(local);
+                machine.liveness = quorate_host_core::Liveness::new(local);
                 machine.connect(self.votes.is_some());
                 // A database may hold a commit that its process never learned of.
                 self.applied(machine_index)?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use quorate_engine::engine::LogWrite;
+use quorate_driver_api::LogWrite;
 use quorate_storage::{Index, Record, Recovered, Seq, Tag};
 
 /// A model of a node's log. All entries up to `floor` are decided and covered by its checkpoint.

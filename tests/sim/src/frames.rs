@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate_engine::ProtocolVersion;
+use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::{
     BackupPart, Consistency, Decision, GroupId, MemberChange, MemberRole, NodeId, Position,
     Proposal, ShardKey,

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::engine::{Admin, Message};
-use quorate_engine::{Forward, MemberList, Packet, Refusal, Refused};
+use quorate_driver_api::{Admin, Message};
+use quorate_host_core::{Forward, MemberList, Packet, Refusal, Refused};
 use quorate_replicator::application::Step;
 use quorate_replicator::{Member, MemberChange, MemberRole, NodeId, Position, Resource};
 use quorate_shard::envelope;

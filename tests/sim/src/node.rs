@@ -8,13 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::engine::{Admin, EngineDriver, Input, LogWrite};
-use quorate_engine::{
+use quorate_driver_api::{Admin, EngineDriver, Input, LogWrite, ProtocolVersion};
+use quorate_host_core::{
     Answer, CheckpointJob, CheckpointPolicy, CoreConfig, Effects, FaultKind, Fetch, Fetched,
-    GroupStores, HashedFrame, HostCore, MachineJob, MemberList, Packet, ProtocolVersion,
-    RecoveredCheckpoint, Responders, Retain, Sent, SessionLimits, Stamp, Start, Stores,
-    StoresConfig, SubscriptionEndReason, SubscriptionId, holds_export, store_export,
-    store_position,
+    GroupStores, HashedFrame, HostCore, MachineJob, MemberList, Packet, RecoveredCheckpoint,
+    Responders, Retain, Sent, SessionLimits, Stamp, Start, Stores, StoresConfig,
+    SubscriptionEndReason, SubscriptionId, holds_export, store_export, store_position,
 };
 use quorate_replicator::{
     Accepted, AdminError, Consistency, Cursor, Decision, Frame, FrameId, GroupId, GroupStatus,

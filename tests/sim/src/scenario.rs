@@ -14,9 +14,10 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
+use quorate_driver_api::ProtocolVersion;
 use quorate_driver_local::LocalConfig;
-use quorate_engine::{ProtocolVersion, SubscriptionId};
 use quorate_host::SwitchError;
+use quorate_host_core::SubscriptionId;
 use quorate_replicator::{
     Consistency, Cursor, Frame, FrameId, GroupId, OpenError, Position, ReadError, SubscribeError,
     limits,

@@ -13,7 +13,7 @@ use std::fmt::{self, Debug};
 use std::sync::Arc;
 
 use fastrand::Rng;
-use quorate_engine::catch_panic;
+use quorate_host_core::catch_panic;
 use quorate_replicator::ShardKey;
 use quorate_shard::state::Replicated;
 use quorate_shard::{Shards, ShardsBuilder};

@@ -20,8 +20,8 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
 use quorate_driver_raft::forming::AddressBook;
 use quorate_driver_raft::{RaftConfig, RaftDriver};
-use quorate_engine::Note;
 use quorate_host::{HostConfig, Hosted, LogConfig, Notes, Retain};
+use quorate_host_core::Note;
 use quorate_replicator::{
     Backend, ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Session,
     ShardKey, StateMachine, Transport as _,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use quorate_client::{Client, ClientConfig};
 use quorate_conformance::replicator::Cluster;
-use quorate_engine::engine::EngineDriver;
+use quorate_driver_api::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{Backend, Driver};
 

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use quorate_client::{Client, ClientConfig, ClientError, Service};
-use quorate_engine::engine::EngineDriver;
+use quorate_driver_api::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{Backend, ClusterId, Driver, Durability, NodeId, Transport as _};
 use quorate_shard::{Shards, ShardsBuilder};

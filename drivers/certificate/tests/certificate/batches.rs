@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_certificate::{BodyKind, FrameProof, ProvenFrame, body_hash, frames_of};
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
+use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{CallSignature, Frame, FrameId, LogTime, SessionId, ShardKey};
 
 fn encode(frames: &[Frame]) -> Bytes {

@@ -5,7 +5,7 @@ use quorate_certificate::{
     Audit, AuditError, BodyKind, CallFrame, CallKey, CallProblem, Decided, FaultModel, Genesis,
     Scheme,
 };
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
+use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{CallSignature, Frame, FrameId, LogTime, SessionId, ShardKey};
 
 use crate::common::Cluster;

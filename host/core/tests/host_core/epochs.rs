@@ -1,7 +1,7 @@
 //! Driver switches preserve positions, cursors, sessions and log time.
 
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::{CheckpointPolicy, CoreConfig, HandOverError, Inheritance};
+use quorate_host_core::{CheckpointPolicy, CoreConfig, HandOverError, Inheritance};
 use quorate_replicator::*;
 use quorate_storage::Record;
 

@@ -1,8 +1,9 @@
 //! Sessions ensure that each frame is applied at most once.
+use quorate_host_core::{CheckpointPolicy, HashedFrame};
+use quorate_replicator::*;
+
 use crate::harness::*;
 use crate::scripted::LONG;
-use quorate_engine::{CheckpointPolicy, HashedFrame};
-use quorate_replicator::*;
 
 fn accepted(decision: Result<Decision, ProposeError>) -> (Position, String) {
     let commit = decision.unwrap().accepted().expect("accepted");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::{HostCore, Note, Stamp, Start};
+use quorate_host_core::{HostCore, Note, Stamp, Start};
 use quorate_replicator::application::{Application, Culprit, Step};
 use quorate_replicator::*;
 use quorate_storage::Recovered;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_driver_api::{EngineDriver, Input, LogWrite};
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::engine::{EngineDriver, Input, LogWrite};
-use quorate_engine::{
+use quorate_host_core::{
     Answer, CheckpointJob, CoreConfig, Effects, FetchFor, Fetched, HandOver, HashedFrame, HostCore,
     MemberList, Responders, Sent, Start, StoredCheckpoint, SubscriptionId,
 };
@@ -168,8 +168,8 @@ pub(crate) struct Harness {
     pub(crate) decisions: Vec<(u64, Result<Decision, ReadError>)>,
     pub(crate) subscribed: Vec<(u64, Result<SubscriptionId, SubscribeError>)>,
     pub(crate) administered: Vec<(u64, Result<(), AdminError>)>,
-    pub(crate) chunks: Vec<quorate_engine::Chunk>,
-    pub(crate) over: Vec<(SubscriptionId, quorate_engine::SubscriptionEndReason)>,
+    pub(crate) chunks: Vec<quorate_host_core::Chunk>,
+    pub(crate) over: Vec<(SubscriptionId, quorate_host_core::SubscriptionEndReason)>,
     pub(crate) events: Vec<Event>,
     pub(crate) sent: Vec<Sent>,
     /// The snapshot to install, and the discarded ones.

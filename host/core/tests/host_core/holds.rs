@@ -1,7 +1,6 @@
 //! A node among members that do not support the oldest version that it proposes.
 
-use quorate_engine::ProtocolVersion;
-use quorate_engine::engine::{Admin, Input, Verdict};
+use quorate_driver_api::{Admin, Input, ProtocolVersion, Verdict};
 use quorate_replicator::*;
 
 use crate::harness::*;

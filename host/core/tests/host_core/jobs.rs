@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::Stamp;
+use quorate_host_core::Stamp;
 
 use crate::harness::{Harness, config, frame};
 

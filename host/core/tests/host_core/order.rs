@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::{CheckpointPolicy, HashedFrame, Retain};
+use quorate_host_core::{CheckpointPolicy, HashedFrame, Retain};
 use quorate_replicator::*;
 
 use crate::harness::*;

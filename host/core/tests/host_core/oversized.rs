@@ -1,6 +1,6 @@
 //! Engine messages beyond the limit of the transport.
 
-use quorate_engine::engine::{Message, Outgoing};
+use quorate_driver_api::{Message, Outgoing};
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{GroupId, NodeId};
 

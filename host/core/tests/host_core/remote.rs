@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Admin, Placed, Verdict};
-use quorate_engine::{Forward, HashedFrame, Packet, Refusal, Refused};
+use quorate_driver_api::{Admin, Placed, Verdict};
+use quorate_host_core::{Forward, HashedFrame, Packet, Refusal, Refused};
 use quorate_replicator::*;
 use quorate_storage::{Body, Entry, Tag};
 
@@ -121,7 +121,7 @@ fn new_leader_receives_all_outstanding_frames_in_order() {
     // When this node becomes the leader, it proposes the frames itself.
     script.with(|script| script.led_by = None);
     let Body::Frames(own) = script.take(&mut harness).body else { panic!("frames") };
-    let decode = |bytes: &Bytes| quorate_engine::DecodedBatch::decode(bytes).unwrap().frames;
+    let decode = |bytes: &Bytes| quorate_driver_api::DecodedBatch::decode(bytes).unwrap().frames;
     assert_eq!(decode(&own), decode(&after[0].1.batch));
 }
 
@@ -223,7 +223,7 @@ fn potential_proposers_receive_copies_of_stalled_frames() {
     let to: Vec<_> = copies.iter().map(|(to, _)| *to).collect();
     assert_eq!(to, [THREE], "all but the first, which has it, and this node");
     let copy = &copies[0].1;
-    let frames = |it: &Forward| quorate_engine::DecodedBatch::decode(&it.batch).unwrap().frames;
+    let frames = |it: &Forward| quorate_driver_api::DecodedBatch::decode(&it.batch).unwrap().frames;
     assert_eq!((copy.number, frames(copy)), (0, frames(&first)));
     assert_ne!(copy.stream, first.stream, "copies use a separate stream");
     assert_eq!(script.with(|script| script.waited), 1, "the engine is notified");
@@ -241,7 +241,7 @@ fn copies_omit_abandoned_frames() {
     harness.propose(frame(1, 2, "x"), LONG);
     harness.turn();
     let frames = |forward: &Forward| {
-        let batch = quorate_engine::DecodedBatch::decode(&forward.batch).unwrap();
+        let batch = quorate_driver_api::DecodedBatch::decode(&forward.batch).unwrap();
         batch.frames.iter().map(|frame| frame.id.serial).collect::<Vec<_>>()
     };
     assert_eq!(frames(&harness.forwarded()[0].1), [1, 2]);
@@ -271,7 +271,7 @@ fn copy_is_held_until_this_node_proposes() {
     assert_eq!(script.with(|script| script.waited), 1, "the engine is notified of the stall");
     script.with(|script| script.led_by = None);
     let Body::Frames(own) = script.take(&mut harness).body else { panic!("frames") };
-    let decode = |bytes: &Bytes| quorate_engine::DecodedBatch::decode(bytes).unwrap().frames;
+    let decode = |bytes: &Bytes| quorate_driver_api::DecodedBatch::decode(bytes).unwrap().frames;
     assert_eq!(decode(&own), decode(&batch), "once");
     // A frame that was decided in another batch is not proposed again.
     let (script, mut harness) = follower();
@@ -373,7 +373,8 @@ fn obsolete_frame_does_not_invalidate_its_batch() {
     let body = of_frames(&[opening(), frame(1, 1, "x"), settles]);
     script.deliver(&mut harness, Entry { index: 1, tag: Tag([1; 32]), head: Bytes::new(), body });
     let status = harness.core.status();
-    let witness = quorate_engine::HistoryHash { index: status.applied, history: status.history };
+    let witness =
+        quorate_driver_api::HistoryHash { index: status.applied, history: status.history };
     let after = |frames: &[Frame]| headed(status.log_time.as_ms(), witness, frames);
     let dead = after(&[frame(1, 1, "newer")]);
     assert_eq!(check_candidate(&script, &mut harness, dead), Some(Verdict::Valid));
@@ -402,7 +403,7 @@ fn harmful_frame_of_a_session_reopened_in_the_same_batch_is_invalid() {
             );
             let status = harness.core.status();
             let witness =
-                quorate_engine::HistoryHash { index: status.applied, history: status.history };
+                quorate_driver_api::HistoryHash { index: status.applied, history: status.history };
             let harm = [close(live), open(1), frame(1, 1, payload)];
             let body = headed(status.log_time.as_ms(), witness, &harm);
             assert_eq!(
@@ -428,7 +429,7 @@ fn proposer_drops_frames_that_voters_would_reject() {
         let decide = |harness: &mut Harness, frames: &[Frame]| {
             let status = harness.core.status();
             let witness =
-                quorate_engine::HistoryHash { index: status.applied, history: status.history };
+                quorate_driver_api::HistoryHash { index: status.applied, history: status.history };
             let body = headed(status.log_time.as_ms(), witness, frames);
             let entry =
                 Entry { index: status.applied + 1, tag: Tag([1; 32]), head: Bytes::new(), body };
@@ -452,7 +453,7 @@ fn proposer_drops_frames_that_voters_would_reject() {
         script.with(|script| script.led_by = None);
         harness.propose(Frame::open_session(session(3), shard()), LONG);
         let Body::Frames(own) = script.take(&mut harness).body else { panic!("frames") };
-        let frames = quorate_engine::DecodedBatch::decode(&own).unwrap().frames;
+        let frames = quorate_driver_api::DecodedBatch::decode(&own).unwrap().frames;
         assert_eq!(frames.len(), 2, "{frames:?}");
         assert_eq!(check_candidate(&script, &mut harness, Body::Frames(own)), Some(Verdict::Valid));
     }
@@ -499,7 +500,7 @@ fn harmful_forwarded_frames_are_neither_proposed_nor_voted_for() {
         harness.forward(THREE, 7, 0, batch);
         assert_eq!(harness.refusals(), [], "a refusal would cause retransmission");
         let Body::Frames(own) = script.take(&mut harness).body else { panic!("frames") };
-        assert_eq!(quorate_engine::DecodedBatch::decode(&own).unwrap().frames, rest);
+        assert_eq!(quorate_driver_api::DecodedBatch::decode(&own).unwrap().frames, rest);
     }
 }
 
@@ -522,7 +523,7 @@ fn forwarded_frames_are_deduplicated_and_not_relayed() {
     assert_eq!(harness.forwarded(), [], "only the originating node forwards a frame");
     script.with(|script| script.led_by = None);
     let Body::Frames(own) = script.take(&mut harness).body else { panic!("frames") };
-    let decode = |bytes: &Bytes| quorate_engine::DecodedBatch::decode(bytes).unwrap().frames;
+    let decode = |bytes: &Bytes| quorate_driver_api::DecodedBatch::decode(bytes).unwrap().frames;
     assert_eq!(decode(&own), decode(&batch), "once");
 }
 
@@ -548,28 +549,32 @@ fn retransmitted_copies_keep_their_order() {
         harness.forward(THREE, 8, 1, second.clone());
         script.with(|script| script.led_by = None);
         let Body::Frames(own) = script.take(&mut harness).body else { panic!("frames") };
-        assert_eq!(quorate_engine::DecodedBatch::decode(&own).unwrap().frames, list, "{came_both}");
+        assert_eq!(
+            quorate_driver_api::DecodedBatch::decode(&own).unwrap().frames,
+            list,
+            "{came_both}"
+        );
     }
 }
 
 /// Returns a batch with this log time, and a history hash filled with the given byte.
 fn stamped(log_time: u64, witness: u8) -> Body {
-    with_history(log_time, quorate_engine::HistoryHash { index: 0, history: [witness; 32] })
+    with_history(log_time, quorate_driver_api::HistoryHash { index: 0, history: [witness; 32] })
 }
 
-fn with_history(log_time: u64, witness: quorate_engine::HistoryHash) -> Body {
+fn with_history(log_time: u64, witness: quorate_driver_api::HistoryHash) -> Body {
     headed(log_time, witness, &[frame(1, 1, "x")])
 }
 
 /// Returns a first batch of a group, built without checking its frames.
 fn of_frames(frames: &[Frame]) -> Body {
-    headed(0, quorate_engine::HistoryHash { index: 0, history: [0; 32] }, frames)
+    headed(0, quorate_driver_api::HistoryHash { index: 0, history: [0; 32] }, frames)
 }
 
-fn headed(log_time: u64, witness: quorate_engine::HistoryHash, frames: &[Frame]) -> Body {
-    let head = quorate_engine::BatchHead { log_time: LogTime::from_ms(log_time), witness };
-    Body::Frames(quorate_engine::BatchEncoder::default().encode(
-        quorate_engine::ProtocolVersion::newest_for(false),
+fn headed(log_time: u64, witness: quorate_driver_api::HistoryHash, frames: &[Frame]) -> Body {
+    let head = quorate_driver_api::BatchHead { log_time: LogTime::from_ms(log_time), witness };
+    Body::Frames(quorate_driver_api::BatchEncoder::default().encode(
+        quorate_driver_api::ProtocolVersion::newest_for(false),
         &head,
         None,
         frames.iter(),
@@ -603,7 +608,7 @@ fn candidate_is_checked_within_the_turn() {
         (stamped(estimate, 1), Verdict::Invalid),
         // This node cannot check the hash. Another node might find a mismatch and stop.
         (
-            with_history(estimate, quorate_engine::HistoryHash { index: 7, history: [1; 32] }),
+            with_history(estimate, quorate_driver_api::HistoryHash { index: 7, history: [1; 32] }),
             Verdict::Invalid,
         ),
         // A permanent defect takes precedence over a timestamp that is ahead.
@@ -656,7 +661,7 @@ fn decided_batches_do_not_push_a_clock_where_members_may_lie() {
         for index in 1..=10 {
             let status = harness.core.status();
             let witness =
-                quorate_engine::HistoryHash { index: status.applied, history: status.history };
+                quorate_driver_api::HistoryHash { index: status.applied, history: status.history };
             let body = with_history(stamp + 500, witness);
             let may_be =
                 check_candidate(&script, &mut harness, body.clone()) == Some(Verdict::Valid);
@@ -673,7 +678,7 @@ fn decided_batches_do_not_push_a_clock_where_members_may_lie() {
         script.with(|script| script.led_by = None);
         harness.propose(frame(1, 1, "x"), LONG);
         let Body::Frames(batch) = script.take(&mut harness).body else { panic!("frames") };
-        let proposed = quorate_engine::DecodedBatch::decode(&batch).unwrap().head.log_time;
+        let proposed = quorate_driver_api::DecodedBatch::decode(&batch).unwrap().head.log_time;
         assert_eq!(proposed, LogTime::from_ms(stamp + if doubts { 0 } else { 300 }));
     }
 }
@@ -682,7 +687,7 @@ fn decided_batches_do_not_push_a_clock_where_members_may_lie() {
 fn stamps(script: &Scripted, harness: &mut Harness) -> u64 {
     harness.propose(frame(1, 1, "x"), LONG);
     let Body::Frames(batch) = script.take(harness).body else { panic!("frames") };
-    quorate_engine::DecodedBatch::decode(&batch).unwrap().head.log_time.as_ms()
+    quorate_driver_api::DecodedBatch::decode(&batch).unwrap().head.log_time.as_ms()
 }
 
 /// A restarted proposer resumes from the stored log time. If log time jumped at the next leader
@@ -808,7 +813,7 @@ fn only_the_next_forward_of_a_stream_is_accepted() {
     harness.forward(TWO, 6, 0, batch(&[frame(1, 2, "second"), frame(1, 3, "third")]));
     assert_eq!(harness.refusals(), []);
     let Body::Frames(bytes) = script.take(&mut harness).body else { panic!("frames") };
-    let frames = quorate_engine::DecodedBatch::decode(&bytes).unwrap().frames;
+    let frames = quorate_driver_api::DecodedBatch::decode(&bytes).unwrap().frames;
     let serials: Vec<_> = frames.iter().map(|frame| frame.id.serial).collect();
     assert_eq!(serials, [0, 2, 3]);
     // No local caller waits for these frames.
@@ -1182,7 +1187,7 @@ fn run(serials: std::ops::Range<u64>) -> Vec<Frame> {
 }
 
 fn frames_of(forward: &Forward) -> Vec<Frame> {
-    quorate_engine::DecodedBatch::decode(&forward.batch).unwrap().frames
+    quorate_driver_api::DecodedBatch::decode(&forward.batch).unwrap().frames
 }
 
 impl Harness {
@@ -1273,10 +1278,10 @@ fn incomplete_or_oversized_signed_runs_are_refused() {
 
 /// Encodes frames without admission checks, as a faulty node would.
 fn encode_unchecked(frames: &[Frame]) -> Bytes {
-    let witness = quorate_engine::HistoryHash { index: 0, history: [0; 32] };
-    let head = quorate_engine::BatchHead { log_time: LogTime::ZERO, witness };
-    quorate_engine::BatchEncoder::default().encode(
-        quorate_engine::ProtocolVersion::newest_for(false),
+    let witness = quorate_driver_api::HistoryHash { index: 0, history: [0; 32] };
+    let head = quorate_driver_api::BatchHead { log_time: LogTime::ZERO, witness };
+    quorate_driver_api::BatchEncoder::default().encode(
+        quorate_driver_api::ProtocolVersion::newest_for(false),
         &head,
         None,
         frames.iter(),

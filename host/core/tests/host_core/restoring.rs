@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_engine::RecoveredCheckpoint;
+use quorate_host_core::RecoveredCheckpoint;
 use quorate_replicator::{CheckpointReader, GroupId};
 use quorate_storage::{
     CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, Disk, Keep, SimDisk,

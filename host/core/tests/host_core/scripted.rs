@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Admin, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, Now, Opening,
     Outgoing, Output, Placed, ReadAnswer, ReadId, TimerId, Verdict,
 };
-use quorate_engine::{CoreConfig, Fetched};
+use quorate_host_core::{CoreConfig, Fetched};
 use quorate_replicator::*;
 use quorate_replicator::{Capabilities, Tolerance};
 use quorate_storage::{Body, Entry, Record, Tag};
@@ -529,7 +529,7 @@ fn engine_panic_stops_the_group_and_fails_pending_calls() {
     let (answered, answer) = harness.proposed.pop().expect("an answer");
     assert_eq!(answered, call);
     assert!(answer.unwrap_err().to_string().contains("the script says so"));
-    assert_eq!(harness.core.fault_kind(), Some(quorate_engine::FaultKind::Panic));
+    assert_eq!(harness.core.fault_kind(), Some(quorate_host_core::FaultKind::Panic));
 }
 
 #[test]
@@ -560,6 +560,6 @@ fn output_after_an_engine_fault_is_ignored_with_volatile_writes() {
     script.with(|script| script.faults = true);
     harness.core.turn(harness.now, &mut harness.effects);
     assert_eq!(harness.core.faulted(), Some("the script says so"));
-    assert_eq!(harness.core.fault_kind(), Some(quorate_engine::FaultKind::Other));
+    assert_eq!(harness.core.fault_kind(), Some(quorate_host_core::FaultKind::Other));
     assert!(harness.effects.writes.is_empty(), "{:?}", harness.effects.writes);
 }

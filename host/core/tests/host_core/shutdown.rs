@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::*;
 use quorate_storage::{Body, Entry, Tag};
 
@@ -96,7 +96,7 @@ fn a_history_that_differs_stops_the_node() {
     let harness = open(vec![entry(1, honest), entry(2, other)]);
     let cause = harness.core.faulted().expect("it must stop");
     assert!(cause.contains("history at index 1 differs"), "{cause}");
-    assert_eq!(harness.core.fault_kind(), Some(quorate_engine::FaultKind::Diverged));
+    assert_eq!(harness.core.fault_kind(), Some(quorate_host_core::FaultKind::Diverged));
     assert_eq!(harness.core.status().applied, 1);
 }
 

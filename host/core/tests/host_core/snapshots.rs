@@ -1,6 +1,6 @@
 //! Installation of snapshots.
 
-use quorate_engine::{Fetched, SubscriptionEndReason};
+use quorate_host_core::{Fetched, SubscriptionEndReason};
 use quorate_replicator::{Cursor, Frame, Scope};
 
 use crate::harness::*;

@@ -1,7 +1,7 @@
 //! Subscriptions: every accepted frame once, in order, from memory or from the log.
 
 use bytes::Bytes;
-use quorate_engine::{
+use quorate_host_core::{
     CheckpointPolicy, CoreConfig, Fetched, Retain, SubscriptionEndReason, SubscriptionId,
 };
 use quorate_replicator::*;

@@ -1,10 +1,7 @@
 //! The agreed protocol version.
 
-use quorate_engine::engine::{Input, Verdict};
-use quorate_engine::{
-    BatchEncoder, BatchHead, CoreConfig, HistoryHash, Packet, ProtocolVersion, Refusal, Refused,
-    checkpoint_position,
-};
+use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, Input, ProtocolVersion, Verdict};
+use quorate_host_core::{CoreConfig, Packet, Refusal, Refused, checkpoint_position};
 use quorate_replicator::*;
 use quorate_storage::{Body, Entry, Tag};
 

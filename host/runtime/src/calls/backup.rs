@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_engine::{BackupReader, Cut, holds_export};
+use quorate_host_core::{BackupReader, Cut, holds_export};
 use quorate_replicator::{
     BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError, Clock,
     ClusterId, Consistency, NodeId, ReadError, Router, ShardKey,

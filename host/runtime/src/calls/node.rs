@@ -12,8 +12,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_engine::engine::{Admin as EngineRequest, Inspector};
-use quorate_engine::{HashedFrame, ProvedBatch, checkpoint_position};
+use quorate_driver_api::{Admin as EngineRequest, Inspector};
+use quorate_host_core::{HashedFrame, ProvedBatch, checkpoint_position};
 use quorate_replicator::{
     Admin, AdminError, Backend, BackendExt as _, BackupRequest, BackupSource, BackupSourceError,
     Capabilities, Capability, Clock, CloseError, Consistency, Cursor, DecidedBatch, Decision,

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_engine::{SubscriptionEndReason, SubscriptionId};
+use quorate_host_core::{SubscriptionEndReason, SubscriptionId};
 use quorate_replicator::{
     Accepted, Cursor, Handler, Position, SubscriptionControl as _, SubscriptionEnd,
 };

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate_engine::{
+use quorate_host_core::{
     GroupStores, RecoveredCheckpoint, Stamp, Stores, catch_panic, install_export,
 };
 use quorate_replicator::{Env, GroupId, OpenError, StateMachine};

@@ -16,7 +16,9 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_engine::{GroupStores, HostCore, Past, RecoveredCheckpoint, ReplayReplica, Responders};
+use quorate_host_core::{
+    GroupStores, HostCore, Past, RecoveredCheckpoint, ReplayReplica, Responders,
+};
 use quorate_replicator::application::{Application, Edit, Program};
 use quorate_replicator::{GroupId, OpenError, RestoreError};
 use quorate_storage::{DataDir, Disk, Index, Inventory, replace_file};

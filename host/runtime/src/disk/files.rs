@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::{OpenDatabase, Stores, StoresConfig};
+use quorate_host_core::{OpenDatabase, Stores, StoresConfig};
 use quorate_replicator::{Durability, Env, GroupId, OpenError, SessionId, StateMachine, limits};
 use quorate_storage::{
     DataDir, DataMode, Disk, Health, Identity, Log, LogError, LogThread, MemoryDisk, OnDurable,

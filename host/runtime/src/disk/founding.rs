@@ -1,7 +1,7 @@
 //! Keeps an empty group from founding a second cluster.
 
-use quorate_engine::GroupStores;
-use quorate_engine::engine::Founder;
+use quorate_driver_api::Founder;
+use quorate_host_core::GroupStores;
 use quorate_replicator::{Env, NodeId, OpenError};
 
 use crate::HostConfig;

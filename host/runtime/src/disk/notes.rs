@@ -15,7 +15,7 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_engine::Note;
+use quorate_host_core::Note;
 use quorate_replicator::{GroupId, OpenError, Position};
 use quorate_storage::{DataDir, Disk, Inventory, RealDisk, replace_file};
 

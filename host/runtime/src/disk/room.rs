@@ -14,8 +14,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_engine::engine::LogWrite;
-use quorate_engine::{SpaceDemand, Urgency};
+use quorate_driver_api::LogWrite;
+use quorate_host_core::{SpaceDemand, Urgency};
 use quorate_replicator::{GroupId, LogHolder, SpaceMetrics};
 use quorate_storage::{
     Body, CheckpointStore, Disk, Entry, LogLimit, LogSpace, Record, SECTOR_BYTES,

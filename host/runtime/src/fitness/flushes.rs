@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::LogWrite;
+use quorate_driver_api::LogWrite;
 use quorate_storage::Seq;
 
 use super::policy::SlowLog;

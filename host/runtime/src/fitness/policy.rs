@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::LAG_MAX;
+use quorate_host_core::LAG_MAX;
 use quorate_replicator::{GroupStatus, NodeId};
 
 /// For how many stall timeouts a node waits for a flush, a checkpoint, a peer or a successor.

@@ -1,4 +1,4 @@
-use quorate_engine::engine::LogWrite;
+use quorate_driver_api::LogWrite;
 use quorate_replicator::{GroupId, Role};
 use quorate_storage::{Record, Seq};
 

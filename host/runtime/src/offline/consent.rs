@@ -1,6 +1,7 @@
 //! Checks that the operator has accepted each difference that a replay has found.
 
-use quorate_engine::{HISTORY_ADVICE, OtherOutcomes};
+use quorate_driver_api::HISTORY_ADVICE;
+use quorate_host_core::OtherOutcomes;
 use quorate_replicator::OpenError;
 
 /// `found` has the first difference of each group, and `accepted` has ids between commas.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::{
+use quorate_host_core::{
     GroupStores, HandOver, HostCore, Note, OtherOutcomes, RecoveredCheckpoint, ReplayReplica,
 };
 use quorate_replicator::{GroupId, OpenError, Position};

@@ -4,9 +4,9 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_engine::{
-    DecodedBatch, Difference, GroupStores, RecordedHashes, RecoveredCheckpoint, Replay,
-    ReplayReplica, Stores,
+use quorate_driver_api::DecodedBatch;
+use quorate_host_core::{
+    Difference, GroupStores, RecordedHashes, RecoveredCheckpoint, Replay, ReplayReplica, Stores,
 };
 use quorate_replicator::{Env, GroupId, MonotonicClock, OpenError};
 use quorate_storage::{Body, DataMode, Entry, LogReader};

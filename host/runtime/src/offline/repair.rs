@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use quorate_engine::Note;
+use quorate_host_core::Note;
 use quorate_replicator::{Capability, GroupId, OpenError};
 use quorate_storage::{DataDir, DataDirError, DataMode, Disk as _, RealDisk};
 

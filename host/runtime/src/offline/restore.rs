@@ -11,7 +11,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_engine::{
+use quorate_host_core::{
     HandOver, RecoveredCheckpoint, ReplayReplica, chunk_entries, chunk_pairs, entry_log_time,
 };
 use quorate_replicator::{

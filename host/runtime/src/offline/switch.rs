@@ -19,7 +19,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
-use quorate_engine::{
+use quorate_host_core::{
     GroupStores, HandOver, HandOverError, Inheritance, Note, Stores, StoresConfig, catch_panic,
     store_export,
 };

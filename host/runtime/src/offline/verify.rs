@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_engine::{
-    DecodedBatch, Effects, GroupStores, HISTORY_ADVICE, RecoveredCheckpoint, Start, Stores,
-};
+use quorate_driver_api::{DecodedBatch, HISTORY_ADVICE};
+use quorate_host_core::{Effects, GroupStores, RecoveredCheckpoint, Start, Stores};
 use quorate_replicator::{GroupId, GroupStatus, NodeId, OpenError};
 use quorate_storage::{Body, DataMode, Entry, LogReader, Recovered};
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_engine::engine::Inspector;
-use quorate_engine::{Liveness, MemberList, Packet, PeerSet, Sent, SnapshotOffer};
+use quorate_driver_api::Inspector;
+use quorate_host_core::{Liveness, MemberList, Packet, PeerSet, Sent, SnapshotOffer};
 use quorate_replicator::{
     BulkOffer, BulkSink, Channel, GroupId, Inbound, NodeId, PeerState, Transport,
 };

@@ -43,7 +43,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::RecoveredCheckpoint;
+use quorate_host_core::RecoveredCheckpoint;
 use quorate_replicator::{BulkOffer, BulkSink, GroupId, NodeId, Transport};
 use quorate_storage::{CheckpointStore, Index, LogReader};
 use tokio::runtime::Handle;
@@ -146,8 +146,8 @@ impl Snapshots {
 
     /// Installs the staged snapshot of a group once its log reset is durable.
     ///
-    /// Performs [`Effects::install`](quorate_engine::Effects), and returns the checkpoint for
-    /// [`HostCore::installed`](quorate_engine::HostCore::installed). Call it on the thread that
+    /// Performs [`Effects::install`](quorate_host_core::Effects), and returns the checkpoint for
+    /// [`HostCore::installed`](quorate_host_core::HostCore::installed). Call it on the thread that
     /// stores checkpoints: it blocks for several syncs, and must not run concurrently with a
     /// checkpoint of the same group.
     ///
@@ -161,7 +161,7 @@ impl Snapshots {
 
     /// Discards a staged snapshot that the engine rejected, so that the group can receive another.
     ///
-    /// Performs [`Effects::discard`](quorate_engine::Effects). Does nothing if no snapshot is
+    /// Performs [`Effects::discard`](quorate_host_core::Effects). Does nothing if no snapshot is
     /// staged at `index`.
     pub fn discard(&self, group: GroupId, index: Index) {
         if let Ok(side) = self.shared.group(group) {

@@ -3,7 +3,7 @@
 //! The voters found an added group, and its learners join later. On its own, the group could rise
 //! to a version that a learner cannot read.
 
-use quorate_engine::ProtocolVersion;
+use quorate_driver_api::ProtocolVersion;
 
 use crate::rounds::group_slot::GroupSlot;
 use crate::rounds::schedule::Schedule;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_engine::Packet;
+use quorate_host_core::Packet;
 use quorate_replicator::{Consistency, Position};
 
 use super::Rounds;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_engine::{Fetch, FetchFor, Fetched};
+use quorate_host_core::{Fetch, FetchFor, Fetched};
 use quorate_replicator::GroupId;
 use quorate_storage::Index;
 

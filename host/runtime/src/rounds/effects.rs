@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_engine::MachineJob;
+use quorate_host_core::MachineJob;
 use quorate_replicator::Event;
 
 use super::Rounds;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::engine::Inspector;
+use quorate_driver_api::Inspector;
 use quorate_replicator::{GroupId, NodeId};
 
 /// Maximum number of warnings during a node's run, in case an engine accuses arbitrary ids.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_engine::engine::Input;
-use quorate_engine::{Answer, Effects, HostCore, MemberList, SubscriptionId};
+use quorate_driver_api::Input;
+use quorate_host_core::{Answer, Effects, HostCore, MemberList, SubscriptionId};
 
 use crate::offline::READ_BYTES;
 use crate::peers::snapshots::SnapshotReport;

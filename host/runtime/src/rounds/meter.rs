@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::Answer;
+use quorate_host_core::Answer;
 use quorate_replicator::{Clock, Histogram, Metrics, NodeId};
 
 use crate::peers::snapshots::SnapshotReport;

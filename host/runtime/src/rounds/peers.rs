@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_engine::MemberList;
-use quorate_engine::engine::Input;
+use quorate_driver_api::Input;
+use quorate_host_core::MemberList;
 use quorate_replicator::NodeId;
 
 use super::Rounds;

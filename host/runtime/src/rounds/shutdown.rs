@@ -1,6 +1,6 @@
 //! The end of a node, after its last round.
 
-use quorate_engine::catch_panic;
+use quorate_host_core::catch_panic;
 
 use super::Rounds;
 use crate::threads::workers::Worker;

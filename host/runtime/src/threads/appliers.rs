@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_engine::{FinishedJob, MachineJob, Stamp, catch_panic};
+use quorate_host_core::{FinishedJob, MachineJob, Stamp, catch_panic};
 use quorate_storage::LogReader;
 
 use crate::threads::command::{Command, ForGroup};

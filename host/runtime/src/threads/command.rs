@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::engine::Admin;
-use quorate_engine::{
+use quorate_driver_api::Admin;
+use quorate_host_core::{
     Cut, Fetch, FetchFor, Fetched, FinishedJob, HashedFrame, Packet, ProvedBatch,
     RecoveredCheckpoint, SubscriptionId,
 };

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 
-use quorate_engine::{Answer, Results};
+use quorate_host_core::{Answer, Results};
 
 use crate::disk::edits::ResultsFile;
 use crate::rounds::group_slot::{GroupSlot, send};

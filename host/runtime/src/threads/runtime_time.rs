@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-use quorate_engine::Effects;
+use quorate_host_core::Effects;
 use quorate_replicator::{Clock, Durability, Env};
 use quorate_storage::Seq;
 use tokio::runtime::Handle;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_engine::{HostCore, LAG_MAX};
+use quorate_host_core::{HostCore, LAG_MAX};
 use quorate_replicator::{GroupMetrics, GroupStatus, Health, Metrics, NodeId, Role};
 use tokio::runtime::Handle;
 use tokio::sync::watch;

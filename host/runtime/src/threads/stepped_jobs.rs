@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_engine::{FinishedJob, MachineJob, Stamp};
+use quorate_host_core::{FinishedJob, MachineJob, Stamp};
 
 /// Each of the two waits is one of these. Few are long, so that the node keeps up with its load.
 const WAITS_MS: [u64; 8] = [0, 0, 0, 0, 1, 1, 4, 20];

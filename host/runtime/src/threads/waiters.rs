@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::{Chunk, Responders, SubscriptionEndReason, SubscriptionId};
+use quorate_host_core::{Chunk, Responders, SubscriptionEndReason, SubscriptionId};
 use quorate_replicator::{AdminError, Decision, Position, ProposeError, ReadError, SubscribeError};
 use tokio::sync::{mpsc, oneshot};
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_engine::{
+use quorate_host_core::{
     CheckpointJob, Fetch, FetchFor, Fetched, RecoveredCheckpoint, catch_panic, store_export,
     store_position,
 };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_certificate::FaultModel;
 use quorate_conformance::until;
 use quorate_driver_quorum::simulation::{self, Ballot};
-use quorate_engine::Packet;
+use quorate_host_core::Packet;
 use quorate_replicator::{Durability, Frame, GroupId, NodeId, SessionId};
 use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use quorate_conformance::until;
+use quorate_driver_api::{Engine, EngineDriver, Opening, Output};
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::engine::{Engine, EngineDriver, Opening, Output};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Accepted, Backend, Bytes, Capabilities, Cursor, Decision, Driver, Durability, Env, Frame,

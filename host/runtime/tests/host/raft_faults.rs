@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_conformance::until;
-use quorate_engine::engine::Message;
-use quorate_engine::{CheckpointPolicy, Packet};
+use quorate_driver_api::Message;
+use quorate_host_core::{CheckpointPolicy, Packet};
 use quorate_replicator::{
     Backend, Batch, Bytes, Channel, CheckpointPairs, CheckpointReader, Consistency, Decision,
     Durability, Frame, GroupId, Health, NodeId, Outcomes, ProposeError, ReadError, RestoreError,

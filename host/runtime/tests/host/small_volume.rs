@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_certificate::FaultModel;
 use quorate_conformance::until;
+use quorate_driver_api::EngineDriver;
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{
     Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Frame, Health,

@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_certificate::FaultModel;
 use quorate_conformance::until;
-use quorate_engine::SnapshotOffer;
 use quorate_host::Retain;
+use quorate_host_core::SnapshotOffer;
 use quorate_replicator::{
     BulkError, BulkId, BulkOffer, BulkSink, BulkSource, Channel, Durability, GroupId, Inbound,
     NodeId, PeerState, Session, ShardKey, StateMachine, Transport,

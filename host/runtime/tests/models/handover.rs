@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use quorate_engine::{Chunk, SubscriptionEndReason, SubscriptionId};
+use quorate_host_core::{Chunk, SubscriptionEndReason, SubscriptionId};
 use quorate_replicator::{
     Accepted, Bytes, Cursor, Frame, FrameId, GroupId, Handler, HandlerError, Position, Scope,
     SessionId, ShardKey, SubscriptionControl as _, SubscriptionEnd,

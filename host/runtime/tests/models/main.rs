@@ -57,7 +57,7 @@ mod sync {
 
 /// Replaces `src/threads/command.rs` with the commands that the models use.
 mod command {
-    use quorate_engine::SubscriptionId;
+    use quorate_host_core::SubscriptionId;
     use tokio::sync::oneshot;
 
     #[derive(Debug)]
@@ -89,7 +89,7 @@ mod routing {
 
 /// Replaces `src/threads/waiters.rs` with the events for a subscription's task.
 mod waiters {
-    use quorate_engine::{Chunk, SubscriptionEndReason};
+    use quorate_host_core::{Chunk, SubscriptionEndReason};
 
     #[derive(Debug)]
     pub(crate) enum SubscriptionEvent {

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use quorate_engine::engine::EngineDriver;
+use quorate_driver_api::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Backend, ClusterId, Driver, Durability, Env, MonotonicClock, NodeId, OpenError, StateMachine,

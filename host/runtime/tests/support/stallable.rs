@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Demand, Engine, EngineDriver, EngineStatus, Input, Now, Opening, Output, Placed, ReadAnswer,
 };
+use quorate_driver_local::{Local, LocalConfig};
 use quorate_replicator::{Capabilities, NodeId, Tolerance};
 use quorate_storage::Body;
 

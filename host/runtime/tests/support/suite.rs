@@ -10,7 +10,7 @@ use quorate_conformance::replicator::{
     Cluster, MachineMaker, ReplicatorFactory, a_restart_keeps_everything,
     concurrent_proposers_share_one_order, replicator, retried_frame_is_applied_once,
 };
-use quorate_engine::engine::EngineDriver;
+use quorate_driver_api::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{Backend, Driver, Durability, NodeId};
 

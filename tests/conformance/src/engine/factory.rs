@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use quorate_engine::engine::EngineDriver;
+use quorate_driver_api::EngineDriver;
 use quorate_replicator::MemberChange;
 
 /// Creates the engines under test.

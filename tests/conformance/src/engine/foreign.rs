@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::engine::{Admin, Input, Message, TimerId, Verdict};
+use quorate_driver_api::{Admin, Input, Message, TimerId, Verdict};
 use quorate_replicator::NodeId;
 
 use super::factory::EngineFactory;

@@ -1,6 +1,6 @@
 //! Taking over the state that another driver has decided.
 
-use quorate_engine::engine::{Checkpointed, Demand, EngineDriver, Inherited};
+use quorate_driver_api::{Checkpointed, Demand, EngineDriver, Inherited};
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Index, Recovered};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::Admin;
+use quorate_driver_api::Admin;
 use quorate_replicator::{MemberChange, MemberRole};
 
 use super::factory::EngineFactory;

@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 use std::time::Duration;
 
-use quorate_engine::engine::EngineDriver as _;
+use quorate_driver_api::EngineDriver as _;
 use quorate_replicator::Capability;
 
 use super::factory::EngineFactory;
@@ -49,7 +49,7 @@ pub fn late_snapshot_keeps_acknowledged_entries<F: EngineFactory>(factory: &F) {
 /// It also does while batches are in flight, which the group may be unable to decide without it.
 ///
 /// The case is skipped if the engine refuses
-/// [`request_snapshot`](quorate_engine::engine::Engine::request_snapshot).
+/// [`request_snapshot`](quorate_driver_api::Engine::request_snapshot).
 pub fn lost_state_is_replaced_by_a_snapshot<F: EngineFactory>(factory: &F) {
     let (case, refusal) = ("lost_state_is_replaced_by_a_snapshot", OnceCell::new());
     if factory.nodes() < 2 {

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use quorate_engine::engine::{Input, Now};
+use quorate_driver_api::{Input, Now};
 use quorate_replicator::limits::FRAME_BYTES_MAX;
 use quorate_replicator::{Member, NodeId};
 use quorate_storage::{Body, Index, Tag};

@@ -1,7 +1,7 @@
 //! The batches that tests offer.
 
 use bytes::Bytes;
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
+use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{Frame, FrameId, LogTime, SessionId, ShardKey};
 
 /// Returns a batch of one frame with this payload.

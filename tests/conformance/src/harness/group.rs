@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Admin, Deliver, Demand, Engine, EngineDriver, EngineStatus, Input, Message, Now, Outgoing,
     Verdict,
 };

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_engine::engine::LogWrite;
+use quorate_driver_api::LogWrite;
 use quorate_storage::{Entry, Index, Record, Recovered, Seq, Tag};
 
 /// The log of one node, across restarts.

@@ -8,11 +8,11 @@ use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Checkpointed, Deliver, Delivery, Engine, EngineDriver, Input, Now, Opening, Outgoing, Output,
     TimerId,
 };
-use quorate_engine::panic_message;
+use quorate_host_core::panic_message;
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Entry, Index, Seq};
 

@@ -1,6 +1,6 @@
 //! The operator's admin requests, which change members, transfer leadership and replace lost nodes.
 
-use quorate_engine::engine::Admin;
+use quorate_driver_api::Admin;
 use quorate_replicator::{AdminError, MemberChange, MemberRole, NodeId, Role};
 
 use super::Cluster;

@@ -10,7 +10,7 @@
 //! that cannot tolerate the run's Byzantine nodes, and its lost and corrupted disks.
 
 use quorate_certificate::{ChangeProposal, NewKey, Scheme, ValidatorChange, ValidatorSet};
-use quorate_engine::engine::Admin;
+use quorate_driver_api::Admin;
 use quorate_replicator::{AdminError, MemberChange, NodeId};
 
 use super::Cluster;

@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::SubscriptionId;
+use quorate_host_core::SubscriptionId;
 use quorate_replicator::NodeId;
 
 /// A scheduled event. An event with a `incarnation` is ignored if the node has stopped or started

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_driver_api::Admin;
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, Newcomer, RequestedRole};
-use quorate_engine::engine::Admin;
 use quorate_replicator::{MemberChange, NodeId};
 use quorate_storage::DataDir;
 

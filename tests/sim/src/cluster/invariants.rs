@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::DecodedBatch;
-use quorate_engine::engine::Placed;
+use quorate_driver_api::{DecodedBatch, Placed};
 use quorate_replicator::{GroupStatus, LogTime, NodeId};
 use quorate_storage::{Body, Entry, Index, Seal, Tag};
 

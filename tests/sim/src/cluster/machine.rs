@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::{Liveness, PeerSet, SubscriptionId};
+use quorate_host_core::{Liveness, PeerSet, SubscriptionId};
 use quorate_replicator::{Cursor, Member, NodeId};
 use quorate_storage::{Entry, Index, SimDisk, Tag};
 

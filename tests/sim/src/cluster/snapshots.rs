@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_engine::{SnapshotPlan, SnapshotSink, SnapshotSource};
+use quorate_host_core::{SnapshotPlan, SnapshotSink, SnapshotSource};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_engine::{SnapshotSink, SnapshotSource};
+use quorate_host_core::{SnapshotSink, SnapshotSource};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 

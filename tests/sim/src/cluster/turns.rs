@@ -4,9 +4,9 @@ use std::hash::Hash;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
+use quorate_driver_api::Input;
 use quorate_driver_quorum::simulation::awaits_confirmation;
-use quorate_engine::engine::Input;
-use quorate_engine::{Packet, Sent};
+use quorate_host_core::{Packet, Sent};
 use quorate_replicator::{Channel, LogTime, NodeId, Position};
 use quorate_storage::Tag;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use quorate_engine::ProtocolVersion;
+use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::{GroupStatus, NodeId};
 
 use crate::violation::{Checked, violation};

@@ -6,12 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_driver_raft::fuzzing::is_hello;
-use quorate_engine::engine::RetainedLog;
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Deliver, Demand, Engine, EngineDriver, EngineStatus, Input, Inspector, Now, Opening, Output,
-    Placed,
+    Placed, RetainedLog,
 };
+use quorate_driver_raft::fuzzing::is_hello;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     Capabilities, ClusterId, DecidedBatch, Durability, Env, GroupId, MemberRole, MonotonicClock,

@@ -3,7 +3,7 @@
 use std::hash::Hash;
 use std::time::Duration;
 
-use quorate_engine::SubscriptionEndReason;
+use quorate_host_core::SubscriptionEndReason;
 use quorate_replicator::{
     Consistency, Cursor, Decision, Frame, FrameId, Position, ProposeError, ReadError, Rejection,
     SubscribeError,

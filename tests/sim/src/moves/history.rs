@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_engine::ProtocolVersion;
+use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::{Batch, BatchFrame, FrameId, GroupId, LogTime, Outcomes, ShardKey};
 
 use super::machines::{Layout, Machines};

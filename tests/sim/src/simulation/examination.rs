@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
-use quorate_engine::catch_panic;
+use quorate_host_core::catch_panic;
 use quorate_shard::state::wire;
 
 use super::cause::Cause;

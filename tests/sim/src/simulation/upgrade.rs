@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
-use quorate_engine::catch_panic;
+use quorate_host_core::catch_panic;
 use quorate_replicator::{Frame, FrameId, LogTime, SessionId, ShardKey, StateMachine};
 use quorate_shard::state::wire;
 use quorate_shard::{Shards, envelope};

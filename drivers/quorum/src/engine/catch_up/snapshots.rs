@@ -230,7 +230,7 @@ impl SealedCheckpoint {
 mod tests {
     use quorate_certificate::{ChainId, Genesis, Scheme, VALIDATORS_MAX};
     use quorate_driver_api::{Checkpointed, Deliver, Engine, Input, Opening, Recovered};
-    use quorate_engine::SnapshotOffer;
+    use quorate_host_core::SnapshotOffer;
     use quorate_replicator::GroupId;
 
     use super::*;

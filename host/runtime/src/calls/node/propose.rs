@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::HashedFrame;
+use quorate_host_core::HashedFrame;
 use quorate_replicator::{Consistency, Decision, Frame, ProposeError, Resource};
 use tokio::sync::oneshot;
 use tracing::{field, trace_span};

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use quorate_engine::release_payload;
+use quorate_host_core::release_payload;
 use quorate_replicator::{
     AdminError, Backend as _, BackendExt as _, Consistency, Cursor, Position, Session, ShardKey,
     join_unordered,

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::SubscriptionId;
+use quorate_host_core::SubscriptionId;
 use quorate_replicator::{
     Backend as _, Consistency, Cursor, GroupId, Handler, Position, ReadError, Resource, Scope,
     SubscribeError, Subscription,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_engine::{GroupStores, OpenDatabase, Stores};
+use quorate_host_core::{GroupStores, OpenDatabase, Stores};
 use quorate_replicator::{Env, GroupId, OpenError};
 use quorate_storage::{
     DamagedCheckpoint, DataDir, DataDirError, DataMode, Disk, Identity, LogConfig,

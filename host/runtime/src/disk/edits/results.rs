@@ -10,7 +10,7 @@
 use std::io::{self, ErrorKind::NotFound};
 use std::sync::Arc;
 
-use quorate_engine::{Past, Results};
+use quorate_host_core::{Past, Results};
 use quorate_replicator::GroupId;
 use quorate_replicator::application::RESULTS_BYTES_MAX;
 use quorate_storage::{Disk, DiskFile, Index, OpenMode, replace_file};

@@ -17,7 +17,7 @@
 //! 5. Ordinary writes. They wait if the next checkpoints make room, and are refused otherwise.
 //! 6. Essential writes, when the log is down to its last spare.
 
-use quorate_engine::{SpaceDemand, Urgency};
+use quorate_host_core::{SpaceDemand, Urgency};
 use quorate_replicator::{LogHolder, SpaceMetrics};
 use quorate_storage::{CheckpointSpace, Index, LogLimit, LogUsage, SegmentShare};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::SnapshotError;
+use quorate_host_core::SnapshotError;
 use quorate_replicator::{BulkError, GroupId, NodeId};
 use quorate_storage::{CheckpointError, Index};
 

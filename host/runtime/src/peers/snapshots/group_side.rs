@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use quorate_engine::SnapshotPlan;
+use quorate_host_core::SnapshotPlan;
 use quorate_replicator::GroupId;
 use quorate_storage::{CheckpointStore, Index, LogReader};
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use quorate_engine::SnapshotOffer;
+use quorate_host_core::SnapshotOffer;
 use quorate_replicator::{BulkOffer, BulkSink, NodeId};
 use quorate_storage::Staged;
 use tokio::sync::OwnedSemaphorePermit;

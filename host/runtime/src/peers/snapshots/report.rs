@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_engine::engine::Input;
+use quorate_driver_api::Input;
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Index, Seal};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_engine::{
+use quorate_host_core::{
     SnapshotError, SnapshotOffer, SnapshotPlan, SnapshotSource, catch_panic, holds_export,
 };
 use quorate_replicator::{BulkId, BulkOffer, BulkSource, GroupId, NodeId};

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::RecoveredCheckpoint;
+use quorate_host_core::RecoveredCheckpoint;
 use quorate_storage::Index;
 
 use super::error::TransferError;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_engine::SnapshotSink;
+use quorate_host_core::SnapshotSink;
 use quorate_storage::Staged;
 use tokio::sync::mpsc;
 

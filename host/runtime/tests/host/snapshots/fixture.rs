@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_engine::{Stores, StoresConfig};
 use quorate_host::{OnSnapshot, SnapshotReport, Snapshots, SnapshotsConfig};
+use quorate_host_core::{Stores, StoresConfig};
 use quorate_replicator::{
     BulkError, BulkOffer, BulkSink, BulkSource, Channel, GroupId, Inbound, Member, NodeId,
     OpenError, PeerState, SendError, Transport,

@@ -1,13 +1,12 @@
 //! Limits on the concurrency, rate, size and duration of transfers.
 
-use std::fmt;
-use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_engine::SnapshotOffer;
 use quorate_host::SnapshotsConfig;
+use quorate_host_core::SnapshotOffer;
 use quorate_replicator::{BulkId, BulkOffer, BulkSink, GroupId, NodeId};
 use quorate_storage::{Disk, DiskFile, MemoryDisk, OpenMode, SimDisk};
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_conformance::until;
-use quorate_driver_local::{Local, LocalConfig};
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, Now, Opening, Output,
     Placed,
 };
-use quorate_engine::{
+use quorate_driver_local::{Local, LocalConfig};
+use quorate_host::{HostConfig, Hosted, LogConfig};
+use quorate_host_core::{
     CheckpointJob, CoreConfig, Effects, HashedFrame, HostCore, Responders, Start,
 };
-use quorate_host::{HostConfig, Hosted, LogConfig};
 use quorate_replicator::{
     Backend, Capabilities, ClusterId, Consistency, Decision, Driver, Env, Frame, Health,
     MonotonicClock, NodeId, OpenError, SessionId, Tolerance,

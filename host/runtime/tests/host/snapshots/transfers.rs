@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_conformance::until;
-use quorate_engine::SnapshotOffer;
-use quorate_engine::engine::Input;
+use quorate_driver_api::Input;
 use quorate_host::{SnapshotDirection, SnapshotReport};
+use quorate_host_core::SnapshotOffer;
 use quorate_replicator::limits::BULK_HEAD_BYTES_MAX;
 use quorate_replicator::{BulkId, BulkOffer, NodeId};
 

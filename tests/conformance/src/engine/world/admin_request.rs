@@ -1,6 +1,6 @@
 //! An admin request and its answer.
 
-use quorate_engine::engine::Admin;
+use quorate_driver_api::Admin;
 use quorate_replicator::AdminError;
 
 /// An admin request sent to an engine.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Deliver, Input, Verdict};
+use quorate_driver_api::{Deliver, Input, Verdict};
 use quorate_storage::{Body, Entry, Index, Tag};
 
 use super::World;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Admin, Input};
+use quorate_driver_api::{Admin, Input};
 use quorate_replicator::{AdminError, Member, MemberChange, MemberRole, NodeId};
 use quorate_storage::Index;
 

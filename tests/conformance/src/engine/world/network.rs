@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Input, Message, Outgoing};
+use quorate_driver_api::{Input, Message, Outgoing};
 use quorate_replicator::Channel;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_transport_memory::{Fate, Link};

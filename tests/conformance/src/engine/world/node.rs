@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_engine::engine::{Checkpointed, Message, Now, ReadId, TimerId};
+use quorate_driver_api::{Checkpointed, Message, Now, ReadId, TimerId};
 use quorate_storage::{Body, Entry, Index, Seq, Tag};
 
 /// The state of a node's shell. A crash resets all but the first three fields.

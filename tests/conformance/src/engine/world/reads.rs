@@ -1,6 +1,6 @@
 //! Issuing linearizable reads and checking their answers.
 
-use quorate_engine::engine::{Input, ReadAnswer, ReadId};
+use quorate_driver_api::{Input, ReadAnswer, ReadId};
 
 use super::World;
 use super::node::{Read, Reading};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Demand, Engine, Input, Output, Placed};
+use quorate_driver_api::{Demand, Engine, Input, Output, Placed};
 use quorate_replicator::NodeId;
 
 use super::node::{Event, Offered, Payload};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_engine::engine::{Input, Now};
+use quorate_driver_api::{Input, Now};
 
 use super::node::{Event, Reading};
 use super::{GRAIN, READ_RETRY_INTERVAL, TICK, WAITING_AFTER, World};

@@ -1,6 +1,6 @@
 //! The rules that an engine's output must follow, as far as one node can observe them.
 
-use quorate_engine::engine::{Checkpointed, Deliver, Delivery, LogWrite, Outgoing, Output};
+use quorate_driver_api::{Checkpointed, Deliver, Delivery, LogWrite, Outgoing, Output};
 use quorate_storage::{Index, Record, Seq};
 
 use super::{Node, Running};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_conformance::EngineFactory;
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, LogWrite, Now, Opening,
     Output, Placed, ReadAnswer, ReadId,
 };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_conformance::EngineFactory;
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, Now, Opening, Output,
     Placed, ReadAnswer, Verdict,
 };

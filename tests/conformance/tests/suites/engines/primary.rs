@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_conformance::EngineFactory;
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, Message, Now, Opening,
     Outgoing, Output, Placed, ReadAnswer, ReadId, TimerId,
 };

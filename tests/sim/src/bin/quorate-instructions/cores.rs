@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::engine::{EngineDriver, Input, Now};
-use quorate_engine::{
+use quorate_driver_api::{EngineDriver, Input, Now};
+use quorate_host_core::{
     Answer, CoreConfig, Effects, HashedFrame, HostCore, Packet, Responders, Sent, Start,
 };
 use quorate_replicator::{Decision, Frame, GroupId, NodeId};

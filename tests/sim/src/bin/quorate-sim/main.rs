@@ -172,7 +172,9 @@ fn main() -> ExitCode {
     }
     #[cfg(not(quorate_planted))]
     if arguments.planted || arguments.bug.is_some() {
-        eprintln!("this build has no planted bugs: run `tests/planted/run` with the same arguments");
+        eprintln!(
+            "this build has no planted bugs: run `tests/planted/run` with the same arguments"
+        );
         return ExitCode::FAILURE;
     }
     if let Some(time) = arguments.search {
@@ -193,7 +195,9 @@ fn main() -> ExitCode {
         false => vec![arguments.kind()],
     };
     if let Some(kind) = kinds.iter().find(|kind| !kind.is_supported()) {
-        eprintln!("the simulator does not support `{kind}`; tests/sim/README.md lists what it can run");
+        eprintln!(
+            "the simulator does not support `{kind}`; tests/sim/README.md lists what it can run"
+        );
         return ExitCode::FAILURE;
     }
     let all = seeds * kinds.len() as u64;

@@ -1,6 +1,6 @@
 //! Keeps the panic of one run from ending the others.
 
-use quorate_engine::catch_panic;
+use quorate_host_core::catch_panic;
 use quorate_sim::Violation;
 
 /// Turns a panic of `run` into a violation, so that its seed is reported.

@@ -8,12 +8,11 @@ use bytes::Bytes;
 use quorate_certificate::{
     BodyKind, ChainId, Header, SigningKey, ValidatorSet, ValueId, body_hash,
 };
-use quorate_driver_quorum::simulation::{self, Ballot, Heard};
-use quorate_engine::engine::RetainedLog;
-use quorate_engine::engine::{
-    Deliver, Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Outgoing, Output, Placed,
+use quorate_driver_api::{
+    BatchEncoder, BatchHead, DecodedBatch, Deliver, Demand, Engine, EngineStatus, Input, Inspector,
+    Message, Now, Outgoing, Output, Placed, ProtocolVersion, RetainedLog,
 };
-use quorate_engine::{BatchEncoder, BatchHead, DecodedBatch, ProtocolVersion};
+use quorate_driver_quorum::simulation::{self, Ballot, Heard};
 use quorate_replicator::{
     CallSignature, DecidedBatch, Frame, FrameId, LogTime, NodeId, ShardKey, Voting,
 };

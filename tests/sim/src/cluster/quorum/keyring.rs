@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_certificate::{Genesis, PublicKey, Scheme, SigningKey, ValidatorSet};
+use quorate_driver_api::Founder;
 use quorate_driver_quorum::Setup;
 use quorate_driver_quorum::simulation::Signatures;
-use quorate_engine::engine::Founder;
 use quorate_replicator::NodeId;
 
 /// Keys that operators generate are numbered above this. Lower numbers are the initial keys.

@@ -9,9 +9,9 @@ use quorate_certificate::{
     HEADER_BYTES, Header, MembersBody, Signature, ValidatorHistory, ValidatorSet, ValueId,
     VoteType, is_provable, vote_bytes,
 };
+use quorate_driver_api::Message;
 use quorate_driver_quorum::changes_in;
 use quorate_driver_quorum::simulation::{self, Ballot, Heard};
-use quorate_engine::engine::Message;
 use quorate_replicator::NodeId;
 use quorate_storage::{Body, Entry, Index, Tag};
 

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use quorate_engine::catch_panic;
+use quorate_host_core::catch_panic;
 use quorate_shard::state::{Context, Replicated, wire};
 
 use super::view::View;
