@@ -25,7 +25,7 @@ const EXPORTED: [&str; 6] =
 
 /// The sources of which the facade exports only the items that it names.
 const PARTLY_EXPORTED: [&str; 3] =
-    ["host/runtime/src", "transports/memory/src", "transports/network/src"];
+    ["host/runtime/src", "transports/memory/src", "transports/quic/src"];
 
 /// Returns the text of all Rust files under `path`, without white space.
 fn source(path: &Path) -> String {

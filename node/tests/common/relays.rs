@@ -8,7 +8,7 @@
 //! Each node's peer table points to relays. Faults depend on a datagram's sender and receiver,
 //! whichever side dialled.
 
-#[path = "../../../transports/network/tests/network/cluster/relay.rs"]
+#[path = "../../../transports/quic/tests/network/cluster/relay.rs"]
 mod relay;
 
 use std::collections::BTreeMap;
