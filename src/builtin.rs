@@ -54,7 +54,7 @@ pub fn transports() -> Transports {
     #[cfg(feature = "quic")]
     let transports = transports
         .with(network::Over::<quorate_transport_quic::Quic>::default())
-        .with(network::Over::<quorate_transport_tcp::Tcp>::default());
+        .with(network::Over::<quorate_transport_quic::tcp::Tcp>::default());
     #[cfg(not(feature = "quic"))]
     let transports = transports.without("quic", missing("quic")).without("tcp", missing("quic"));
     transports

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use quorate_driver_raft::forming::{AddressBook, founder_ids};
 use quorate_replicator::{Backend, Bytes, Durability, NodeId, OpenError, Transport};
-use quorate_transport_network::Introductions;
+use quorate_transport_quic::Introductions;
 
 pub(crate) use renewer::Renewer;
 pub(crate) use settings::Settings;

@@ -201,12 +201,12 @@ pub mod plugin {
 /// TLS certificates for nodes and clients, and the authority that issues them.
 #[cfg(feature = "quic")]
 pub mod tls {
-    pub use quorate_transport_network::{
+    pub use quorate_transport_quic::{
         Authority, CertificateInfo, ClusterSecret, CredentialError, Expiry, Identity, Issued,
         Secret, Subject, SubjectError, Validity,
     };
     #[doc(hidden)]
-    pub use quorate_transport_network::{
+    pub use quorate_transport_quic::{
         ForeignAuthorities, Refusals, Renewals, client_revocation, sha256_hex,
     };
 }
@@ -260,7 +260,7 @@ pub use quorate_state::database;
 #[doc(hidden)]
 pub use quorate_storage::directory;
 #[cfg(feature = "quic")]
-pub use quorate_transport_network::{NetworkConfig, NetworkStatus};
+pub use quorate_transport_quic::{NetworkConfig, NetworkStatus};
 #[cfg(feature = "watch")]
 #[doc(inline)]
 pub use quorate_watch as watch;

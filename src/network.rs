@@ -10,12 +10,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use quorate_replicator::{ClusterId, NodeId, Transport};
-use quorate_transport_network::protocol::Protocol;
-use quorate_transport_network::{
-    Identity, NetworkConfig, NetworkError, NetworkTransport, Renewals,
+use quorate_transport_quic::protocol::Protocol;
+use quorate_transport_quic::tcp::{Tcp, TcpTransport};
+use quorate_transport_quic::{
+    Identity, NetworkConfig, NetworkError, NetworkTransport, Quic, QuicTransport, Renewals,
 };
-use quorate_transport_quic::{Quic, QuicTransport};
-use quorate_transport_tcp::{Tcp, TcpTransport};
 
 use crate::{Config, ConfigError, TransportKind};
 
@@ -61,7 +60,7 @@ impl<P: Named> TransportKind for Over<P> {
 
 /// Listens on IPv6, too, if all addresses of IPv4 might not reach one of `others`.
 pub(crate) async fn fit_listen_address(listen: &mut SocketAddr, others: &BTreeSet<String>) {
-    if listen.ip() == Ipv4Addr::UNSPECIFIED && quorate_transport_network::need_ipv6(others).await {
+    if listen.ip() == Ipv4Addr::UNSPECIFIED && quorate_transport_quic::need_ipv6(others).await {
         listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
     }
 }

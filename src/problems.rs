@@ -171,7 +171,7 @@ impl Problems {
 }
 
 #[cfg(feature = "quic")]
-fn certificate(expiry: Option<quorate_transport_network::Expiry>, reports: &Reports) -> Found {
+fn certificate(expiry: Option<quorate_transport_quic::Expiry>, reports: &Reports) -> Found {
     let (now, ports) = (SystemTime::now(), reports.port_certificates().clone());
     let of_transport = expiry.into_iter().flat_map(|it| {
         [

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use quorate_replicator::{ClusterId, NodeId, Transport};
 use quorate_transport_memory::MemoryHub;
-use quorate_transport_network::protocol::Protocol;
-use quorate_transport_network::{Authority, NetworkConfig, NetworkTransport, Subject, Validity};
+use quorate_transport_quic::protocol::Protocol;
+use quorate_transport_quic::{Authority, NetworkConfig, NetworkTransport, Subject, Validity};
 
 /// A kind of transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Network {
                 members.iter().map(|&node| (node, hub.connect(node) as _)).collect()
             }
             Self::Quic => loopback::<quorate_transport_quic::Quic>(cluster, members),
-            Self::Tcp => loopback::<quorate_transport_tcp::Tcp>(cluster, members),
+            Self::Tcp => loopback::<quorate_transport_quic::tcp::Tcp>(cluster, members),
         }
     }
 }

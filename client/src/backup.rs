@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use quorate_replicator::{
     Backend, BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError,
 };
-use quorate_transport_network::LaneSender;
+use quorate_transport_quic::LaneSender;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::ShardKey;
-use quorate_transport_network::{Lane, LaneReceiver, LaneSender};
+use quorate_transport_quic::{Lane, LaneReceiver, LaneSender};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

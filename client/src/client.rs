@@ -14,15 +14,12 @@ use quorate_replicator::{
     SessionError, ShardKey, Status,
 };
 use quorate_shard::Kv;
-use quorate_shard::access::Access;
-use quorate_shard::access::ROOT;
+use quorate_shard::access::{Access, ROOT};
 use quorate_shard::moves::Moves;
-use quorate_shard::state::Emits;
-use quorate_shard::state::Replicated;
+use quorate_shard::state::{Emits, Replicated};
 use quorate_state::database::{self, Database};
 use quorate_state::{EffectHandler, State, States, Types, run_effects_until};
-use quorate_transport_network::Subject;
-use quorate_transport_network::{Identity, Renewals};
+use quorate_transport_quic::{Identity, Renewals, Subject};
 use quorate_watch::{Watch, WatchError, WatchOptions};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
@@ -101,7 +98,7 @@ impl Client {
     ///
     /// Dropping the future cancels the attempt.
     pub async fn connect_as(identity: Identity, config: ClientConfig) -> Result<Self, ClientError> {
-        quorate_transport_network::check_runtime()
+        quorate_transport_quic::check_runtime()
             .map_err(|error| ClientError::Runtime(error.to_string()))?;
         let genesis = config.genesis()?;
         if let Some(genesis) = &genesis

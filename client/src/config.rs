@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_certificate::{Genesis, Tip};
 use quorate_replicator::NodeId;
-use quorate_transport_network::{CongestionControl, Limits, peer_table};
+use quorate_transport_quic::{CongestionControl, Limits, peer_table};
 use serde::{Deserialize, Serialize};
 
 use crate::error::ClientError;

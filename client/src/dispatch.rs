@@ -16,7 +16,7 @@ use quorate_replicator::own_disk::Answer;
 use quorate_replicator::{Backend, Consistency, Decision, GroupId, ProposeError, ShardKey};
 use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};
 use quorate_state::database::Queries;
-use quorate_transport_network::{LaneReceiver, LaneSender};
+use quorate_transport_quic::{LaneReceiver, LaneSender};
 use tokio::task::coop::has_budget_remaining;
 
 use crate::account::{Budget, Holder, Share};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_transport_network::{Lane, LaneReceiver, LaneSender};
+use quorate_transport_quic::{Lane, LaneReceiver, LaneSender};
 use serde::de::DeserializeOwned;
 
 use crate::protocol::{self, Parts, Received, Request, WITH_ADDED_GROUPS, WITH_NEW_NOTICES};

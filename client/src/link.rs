@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{Capabilities, Event, GroupId, HistoryId, NodeId, Status, Timeline};
-use quorate_transport_network::{ClientLink, Lane, LaneError};
+use quorate_transport_quic::{ClientLink, Lane, LaneError};
 use tokio::sync::{OnceCell, broadcast, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_replicator::{AdminError, Backend, MemberChange};
 use quorate_shard::access::Denial;
-use quorate_transport_network::Lane;
+use quorate_transport_quic::Lane;
 
 /// Whether the client of a lane is an operator of this node.
 #[derive(Debug)]

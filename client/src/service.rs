@@ -16,8 +16,8 @@ use quorate_shard::Shards;
 use quorate_shard::access::DefaultRules;
 use quorate_shard::kv::KvReadError;
 use quorate_state::database::Queries;
-use quorate_transport_network::protocol::Protocol;
-use quorate_transport_network::{
+use quorate_transport_quic::protocol::Protocol;
+use quorate_transport_quic::{
     ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender, NetworkTransport,
 };
 use tokio::sync::{Mutex, Notify, Semaphore};
@@ -120,7 +120,7 @@ impl Service {
     }
 
     /// Accepts changes of members only from the clients with these
-    /// [keys](quorate_transport_network::CertificateInfo::key_id), whatever the access rules say.
+    /// [keys](quorate_transport_quic::CertificateInfo::key_id), whatever the access rules say.
     /// An empty list leaves that to the rules.
     #[must_use]
     pub fn operators(mut self, key_ids: Vec<String>) -> Self {

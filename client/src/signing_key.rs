@@ -7,7 +7,7 @@ use std::path::Path;
 use quorate_certificate::{Genesis, SigningKey};
 use quorate_replicator::key_file;
 use quorate_shard::access::PrincipalKey;
-use quorate_transport_network::{Identity, Subject};
+use quorate_transport_quic::{Identity, Subject};
 
 use crate::config::ClientConfig;
 use crate::error::ClientError;

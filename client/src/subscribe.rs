@@ -14,7 +14,7 @@ use quorate_replicator::{
     SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
 };
 use quorate_shard::access::Denial;
-use quorate_transport_network::LaneError;
+use quorate_transport_quic::LaneError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

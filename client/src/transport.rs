@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_transport_network::protocol::Protocol;
-use quorate_transport_network::{Identity, Limits, NetworkClient, NetworkError};
-use quorate_transport_quic::QuicClient;
-use quorate_transport_tcp::TcpClient;
+use quorate_transport_quic::protocol::Protocol;
+use quorate_transport_quic::tcp::TcpClient;
+use quorate_transport_quic::{Identity, Limits, NetworkClient, NetworkError, QuicClient};
 use serde::{Deserialize, Serialize};
 
 /// Dials nodes over any transport.

@@ -8,7 +8,7 @@ use quorate_driver_raft::forming::{Enrolment, Introduction, Newcomer};
 use quorate_host::DamagedNode;
 use quorate_replicator::{Backoff, Bytes, NodeId};
 use quorate_storage::RealDisk;
-use quorate_transport_network::Introductions;
+use quorate_transport_quic::Introductions;
 use tokio::time::{Instant, sleep};
 
 use super::settings::{Settings, introduce, is_from_future};

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
-use quorate_transport_network::{ClusterSecret, Secret};
+use quorate_transport_quic::{ClusterSecret, Secret};
 
 use super::settings::{Settings, VALIDITY_DAYS, identity, is_from_future, read_secret};
 use crate::network::Network;
@@ -83,7 +83,7 @@ impl Renewer {
 #[cfg(test)]
 mod tests {
     use quorate_replicator::{ClusterId, NodeId};
-    use quorate_transport_network::{Authority, Validity};
+    use quorate_transport_quic::{Authority, Validity};
 
     use super::*;
     use crate::Config;

@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 
 use quorate_driver_raft::forming::{Introduction, RequestedRole};
 use quorate_replicator::{NodeId, Transport, host_port, join_unordered};
-use quorate_transport_network::{
-    ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, Secret, Validity,
+use quorate_transport_quic::tcp::TcpTransport;
+use quorate_transport_quic::{
+    ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, QuicTransport, Secret,
+    Validity,
 };
-use quorate_transport_quic::QuicTransport;
-use quorate_transport_tcp::TcpTransport;
 
 use crate::administrators::Administrators;
 use crate::network::{self, Network};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
 use quorate_replicator::{Backend, Bytes, GroupStatus, NodeId, PeerState};
-use quorate_transport_network::{Introductions, PeerStatus};
+use quorate_transport_quic::{Introductions, PeerStatus};
 use tokio::time::{Instant, sleep};
 
 use super::settings::{Answers, Settings, introduce};

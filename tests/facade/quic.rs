@@ -5,13 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate::kv::{KvReadError, PutOptions, ReadOptions};
-
 use quorate::{
     Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeBuilder, NodeId, ReadError,
     ReplicatorExt as _, Scope, ShardKey, SubscriptionEnd, builtin,
 };
 use quorate_conformance::until_async;
-use quorate_transport_network::{Authority, Subject, Validity};
+use quorate_transport_quic::{Authority, Subject, Validity};
 
 use crate::ports::free_address;
 

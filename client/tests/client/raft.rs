@@ -16,7 +16,7 @@ use quorate_shard::Refusal;
 use quorate_shard::kv::{
     Changes, KvReadError, OrgReadOptions, PutOptions, ReadOptions, Reply, Scan,
 };
-use quorate_transport_network::{ClientName, Clients, Lane, Limits};
+use quorate_transport_quic::{ClientName, Clients, Lane, Limits};
 
 use crate::raft_cluster::RaftCluster;
 use crate::served::Served;

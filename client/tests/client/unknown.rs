@@ -18,8 +18,7 @@ use quorate_replicator::{
     Status, SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, Transport as _,
 };
 use quorate_shard::Shards;
-use quorate_transport_network::{Authority, Issued, NetworkConfig, Subject, Validity};
-use quorate_transport_quic::QuicTransport;
+use quorate_transport_quic::{Authority, Issued, NetworkConfig, QuicTransport, Subject, Validity};
 use tokio::sync::Notify;
 
 use crate::no_peers::NoPeers;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_certificate::SigningKey;
 use quorate_driver_api::FOUND_WITHIN;
 use quorate_replicator::{ClusterId, NodeId, SessionId};
-use quorate_transport_network::Subject;
+use quorate_transport_quic::Subject;
 use serde::Deserialize;
 
 use crate::address::Address;

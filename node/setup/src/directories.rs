@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_driver_api::{Founder, permit_founding_within};
 use quorate_replicator::NodeId;
-use quorate_transport_network::{Authority, Issued, Subject, Validity};
+use quorate_transport_quic::{Authority, Issued, Subject, Validity};
 
 use crate::cluster::Cluster;
 use crate::error::SetupError;

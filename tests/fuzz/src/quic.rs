@@ -1,6 +1,6 @@
 //! Fuzzes the stream framing and frame bodies that QUIC and TCP carry.
 
-use quorate_transport_network::fuzzing;
+use quorate_transport_quic::fuzzing;
 
 use crate::input::{Input, SeedBuilder, reaches_fixed_point};
 

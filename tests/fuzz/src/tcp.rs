@@ -1,6 +1,6 @@
 //! Fuzzes the multiplexer of the TCP transport.
 
-use quorate_transport_tcp::fuzzing;
+use quorate_transport_quic::tcp::fuzzing;
 
 use crate::input::Input;
 

@@ -27,8 +27,7 @@ use quorate_replicator::{
     BulkId, BulkOffer, BulkSink, BulkSource, Bytes, Channel, ClusterId, Inbound, NodeId, PeerState,
     SendError, Transport,
 };
-use quorate_transport_network::{Authority, NetworkConfig, Subject, Validity};
-use quorate_transport_quic::QuicTransport;
+use quorate_transport_quic::{Authority, NetworkConfig, QuicTransport, Subject, Validity};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc};

@@ -25,13 +25,13 @@ const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 ///
 /// ```
 /// # use quorate_replicator::{ClusterId, NodeId};
-/// # use quorate_transport_network::{Authority, Subject, Validity};
+/// # use quorate_transport_quic::{Authority, Subject, Validity};
 /// let authority = Authority::create("example", Validity::days(3650))?;
 /// let cluster = ClusterId::new([7; 16]);
 /// let issued = authority.issue(&Subject::node(cluster, NodeId::new(1)), Validity::days(365))?;
 /// let identity = issued.identity()?;
 /// assert_eq!(identity.subject().short_name(), "n1");
-/// # Ok::<(), quorate_transport_network::CredentialError>(())
+/// # Ok::<(), quorate_transport_quic::CredentialError>(())
 /// ```
 pub struct Authority {
     certificate_pem: String,

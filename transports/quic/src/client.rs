@@ -9,7 +9,6 @@ use quorate_replicator::NodeId;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::codec::Kind;
-use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::{ClientHello, PROTOCOL, Welcome, greet};
 use crate::lane::{Carrier, Lane, LaneError};
@@ -17,7 +16,7 @@ use crate::names::{self, lookup};
 use crate::node::proved;
 use crate::protocol::{CloseCode, Connection, ConnectionError, Endpoint, Protocol, TaskSet};
 use crate::subject::{ClientName, Subject};
-use crate::{Identity, Limits, NetworkError};
+use crate::{Identity, Limits, NetworkError, explain};
 
 /// How long to wait for one address of a node before also dialling the next (RFC 8305, 5).
 const STAGGER: Duration = Duration::from_millis(250);
@@ -33,7 +32,7 @@ const THIS_CLIENT: &str = "this client";
 /// # use std::sync::Arc;
 /// # use quorate_replicator::{BulkOffer, BulkSink, Bytes, Channel, ClusterId};
 /// # use quorate_replicator::{Inbound, NodeId, PeerState, Transport};
-/// # use quorate_transport_network::*;
+/// # use quorate_transport_quic::*;
 /// # use quorate_transport_quic::*;
 /// # #[derive(Debug)]
 /// # struct NoPeers;

@@ -32,13 +32,13 @@ const END: &str = "-----END CERTIFICATE-----";
 /// ```
 /// # use std::time::{Duration, SystemTime};
 /// # use quorate_replicator::ClusterId;
-/// # use quorate_transport_network::{Authority, ClusterSecret, Validity};
+/// # use quorate_transport_quic::{Authority, ClusterSecret, Validity};
 /// let authority = Authority::create("example", Validity::days(3650))?;
 /// let founders = ["a:7410", "b:7410", "c:7410"].map(String::from);
 /// let secret = ClusterSecret::generate(ClusterId::new([7; 16]), &[&authority], &founders)?
 ///     .permit_founding(SystemTime::now() + Duration::from_secs(3600));
 /// assert_eq!(ClusterSecret::parse(&secret.text())?.founders(), founders);
-/// # Ok::<(), quorate_transport_network::CredentialError>(())
+/// # Ok::<(), quorate_transport_quic::CredentialError>(())
 /// ```
 pub struct ClusterSecret {
     cluster: ClusterId,

@@ -1,7 +1,7 @@
-//! What the network transports share: mutual TLS, identity in certificates, and bounded resources.
+//! The network transports, with mutual TLS, identity in certificates, and bounded resources.
 //!
-//! Programs use `quorate-transport-quic` or `quorate-transport-tcp`. Each of them implements
-//! [`protocol::Protocol`], which provides connections with streams. This crate does the rest.
+//! [`QuicTransport`] and [`TcpTransport`](tcp::TcpTransport) differ only in their
+//! [`Protocol`](protocol::Protocol), which provides connections with streams. They share the rest.
 //!
 //! ```text
 //!                                          one connection per pair of nodes
@@ -22,6 +22,25 @@
 //!    passed to [`NetworkTransport::serve_clients`].
 //!
 //! `docs/transport.md` describes the trust model and the purpose of each limit.
+//!
+//! ```
+//! # use quorate_replicator::{ClusterId, NodeId, Transport};
+//! use quorate_transport_quic::{Authority, NetworkConfig, QuicTransport, Subject, Validity};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let authority = Authority::create("example", Validity::days(3650))?;
+//! let cluster = ClusterId::new([7; 16]);
+//! let issued = authority.issue(&Subject::node(cluster, NodeId::new(1)), Validity::days(365))?;
+//!
+//! let config = NetworkConfig::listening("127.0.0.1:0".parse()?);
+//! let transport = QuicTransport::bind(issued.identity()?, 1, config)?;
+//! transport.add_peer(NodeId::new(2), "node2.example:7410");
+//! assert_eq!(transport.peers().len(), 1);
+//! transport.close().await;
+//! # Ok(())
+//! # }
+//! ```
 
 mod accept;
 mod admission;
@@ -66,6 +85,7 @@ mod peer;
 mod pem;
 pub mod protocol;
 mod queue;
+mod quic;
 mod renewals;
 mod resolve;
 mod revocation;
@@ -77,6 +97,7 @@ mod status;
 mod subject;
 mod task_set;
 mod tasks;
+pub mod tcp;
 mod throttle;
 mod tls;
 mod transport;
@@ -98,6 +119,7 @@ pub use identity::{Expiry, Identity};
 pub use introductions::{INTRODUCTION_BYTES_MAX, Introductions};
 pub use lane::{Lane, LaneError, LaneReceiver, LaneSender};
 pub use limits::{CongestionControl, Limits};
+pub use quic::{Quic, QuicClient, QuicTransport};
 pub use runtime_check::check_runtime;
 pub use secret::Secret;
 pub use status::{ClientStatus, Direction, NetworkStatus, PeerStatus, Refusal, TransferStatus};

@@ -18,10 +18,10 @@ pub const CLIENT_NAME_BYTES_MAX: usize = 64;
 /// The text form is canonical, so subjects can be compared as strings.
 ///
 /// ```
-/// # use quorate_transport_network::Subject;
+/// # use quorate_transport_quic::Subject;
 /// let subject: Subject = "quorate://0000000000000000000000000000002a/node/7".parse()?;
 /// assert_eq!(subject.to_string(), "quorate://0000000000000000000000000000002a/node/7");
-/// # Ok::<(), quorate_transport_network::SubjectError>(())
+/// # Ok::<(), quorate_transport_quic::SubjectError>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(clippy::exhaustive_enums, reason = "callers must handle every role explicitly")]

@@ -1,13 +1,13 @@
 //! The TCP transport, for networks that do not carry UDP. It uses TLS 1.3, and the same identities,
 //! settings and limits as the QUIC transport.
 //!
-//! This crate multiplexes streams over one TCP connection. [`quorate_transport_network`] has the
-//! rest, and states the guarantees. `docs/transport.md` compares the two transports.
+//! This module multiplexes streams over one TCP connection. `docs/transport.md` compares the two
+//! transports.
 //!
 //! ```
 //! # use quorate_replicator::{ClusterId, NodeId, Transport};
-//! use quorate_transport_network::{Authority, NetworkConfig, Subject, Validity};
-//! use quorate_transport_tcp::TcpTransport;
+//! use quorate_transport_quic::{Authority, NetworkConfig, Subject, Validity};
+//! use quorate_transport_quic::tcp::TcpTransport;
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -37,7 +37,7 @@ mod stream;
 pub use endpoint::Tcp;
 
 /// The TCP endpoint of a node.
-pub type TcpTransport = quorate_transport_network::NetworkTransport<Tcp>;
+pub type TcpTransport = crate::NetworkTransport<Tcp>;
 
 /// A client that dials over TCP.
-pub type TcpClient = quorate_transport_network::NetworkClient<Tcp>;
+pub type TcpClient = crate::NetworkClient<Tcp>;

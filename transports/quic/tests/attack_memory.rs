@@ -29,7 +29,7 @@ use attacks::memory::Growth;
 use attacks::wire;
 use cluster::receiver::until;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
-use quorate_transport_network::Limits;
+use quorate_transport_quic::Limits;
 
 type Tested = quorate_transport_quic::Quic;
 

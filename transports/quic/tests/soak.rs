@@ -149,7 +149,7 @@ async fn messages_leave_nothing_behind() {
 async fn a_dead_peer_has_a_small_backlog() {
     let _alone = ONE_AT_A_TIME.lock().await;
     // The limits of a real node.
-    let cluster = Cluster::new(quorate_transport_network::Limits::default());
+    let cluster = Cluster::new(quorate_transport_quic::Limits::default());
     let one = cluster.node(1, 1);
     let _receiver = Receiver::at(&one);
     // A peer that never answers.

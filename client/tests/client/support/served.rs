@@ -8,10 +8,10 @@ use quorate_driver_api::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{Backend, ClusterId, Driver, Durability, NodeId, Transport as _};
 use quorate_shard::{Shards, ShardsBuilder};
-use quorate_transport_network::{
-    Authority, Clients, Identity, Limits, NetworkConfig, Subject, Validity,
+use quorate_transport_quic::{
+    Authority, Clients, Identity, Limits, NetworkConfig, QuicClient, QuicTransport, Subject,
+    Validity,
 };
-use quorate_transport_quic::{QuicClient, QuicTransport};
 
 use crate::cluster::{Maker, Nodes};
 use crate::no_peers::NoPeers;

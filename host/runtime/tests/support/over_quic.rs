@@ -5,8 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use quorate_replicator::{NodeId, Transport};
-use quorate_transport_network::{Authority, NetworkConfig, Subject, Validity};
-use quorate_transport_quic::QuicTransport;
+use quorate_transport_quic::{Authority, NetworkConfig, QuicTransport, Subject, Validity};
 
 use crate::cluster::{CLUSTER, Connect};
 

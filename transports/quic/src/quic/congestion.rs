@@ -13,7 +13,8 @@ use std::time::Instant;
 use quinn::Connection;
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
-use quorate_transport_network::CongestionControl;
+
+use crate::CongestionControl;
 
 /// Above `u32::MAX`, quinn also turns pacing off.
 const LIFTED_WINDOW_BYTES: u64 = 1 << 40;

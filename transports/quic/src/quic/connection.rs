@@ -9,16 +9,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quinn::{ReadError, WriteError};
-use quorate_transport_network::Limits;
-use quorate_transport_network::protocol::{
-    CloseCode, Connection, ConnectionError, Ended, Pending, RecvStream, Remote, SendStream, Streams,
-};
 use rustls::pki_types::CertificateDer;
 
-use crate::congestion::flush_close;
-use crate::probe::{self, Writes};
-use crate::socket::ClosedPorts;
-use crate::windows;
+use crate::Limits;
+use crate::protocol::{
+    CloseCode, Connection, ConnectionError, Ended, Pending, RecvStream, Remote, SendStream, Streams,
+};
+use crate::quic::congestion::flush_close;
+use crate::quic::probe::{self, Writes};
+use crate::quic::socket::ClosedPorts;
+use crate::quic::windows;
 
 /// The code with which a stream is reset.
 const RESET_CODE: u32 = 1;

@@ -10,17 +10,17 @@ use aws_lc_rs::hmac;
 use quinn::EndpointConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn_proto::HashedConnectionIdGenerator;
-use quorate_transport_network::protocol::{
+
+use crate::protocol::{
     Connection, ConnectionError, Endpoint, Incoming, Pending, Protocol, SERVER_NAME, TaskSet,
     client_tls, server_tls,
 };
-use quorate_transport_network::{Identity, Limits};
-
-use crate::connection::{QuicConnection, lost};
-use crate::handshake_limit::LimitedServer;
-use crate::runtime::OwnedRuntime;
-use crate::socket::ClosedPorts;
-use crate::{datagrams, socket, windows};
+use crate::quic::connection::{QuicConnection, lost};
+use crate::quic::handshake_limit::LimitedServer;
+use crate::quic::runtime::OwnedRuntime;
+use crate::quic::socket::ClosedPorts;
+use crate::quic::{datagrams, socket, windows};
+use crate::{Identity, Limits};
 
 /// The maximum number of buffered bytes for one connection that awaits admission.
 const INCOMING_BYTES_MAX: u64 = 64 << 10;
@@ -215,9 +215,9 @@ mod tests {
     use std::time::Duration;
 
     use quorate_replicator::{ClusterId, NodeId};
-    use quorate_transport_network::{Authority, Subject, Validity};
 
     use super::*;
+    use crate::{Authority, Subject, Validity};
 
     #[tokio::test]
     async fn large_datagrams_are_found_and_arrive() {

@@ -11,7 +11,8 @@ use quinn::crypto::{
 use quinn::{ConnectionId, Side, TransportErrorCode};
 use quinn_proto::TransportError;
 use quinn_proto::transport_parameters::TransportParameters;
-use quorate_transport_network::protocol::{HANDSHAKE_BYTES_MAX, handshake_too_large};
+
+use crate::protocol::{HANDSHAKE_BYTES_MAX, handshake_too_large};
 
 /// A server configuration whose sessions limit the handshake size.
 pub(crate) struct LimitedServer(Arc<QuicServerConfig>);

@@ -20,8 +20,8 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::net::unix::pipe;
 use tokio::time::Sleep;
 
-use crate::datagrams;
-use crate::error_queue::ErrorQueue;
+use crate::quic::datagrams;
+use crate::quic::error_queue::ErrorQueue;
 
 /// How long a sender waits for a full send buffer if it cannot watch the socket.
 const SEND_PAUSE: Duration = Duration::from_millis(1);

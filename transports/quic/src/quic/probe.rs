@@ -19,7 +19,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::socket::ClosedPorts;
+use crate::quic::socket::ClosedPorts;
 
 /// The first probe follows a write by this much, plus two round trips. The pauses then double.
 const PAUSE_MIN: Duration = Duration::from_millis(10);

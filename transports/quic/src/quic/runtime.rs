@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
-use quorate_transport_network::protocol::TaskSet;
+
+use crate::protocol::TaskSet;
 
 /// A tokio adapter that tracks quinn's tasks. quinn does not report when its tasks end, and keeps
 /// those of unresponsive connections running for seconds.

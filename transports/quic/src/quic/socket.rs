@@ -9,7 +9,7 @@ use quinn::AsyncUdpSocket;
 use quinn::udp::UdpSocketState;
 
 #[cfg(target_os = "linux")]
-use crate::linux_socket::LinuxSocket;
+use crate::quic::linux_socket::LinuxSocket;
 
 /// The requested receive buffer. All connections share it, and Linux's default of 208 KiB drops
 /// packets well before a single stream has used its window.

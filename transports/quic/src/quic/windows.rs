@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, VarInt};
-use quorate_transport_network::Limits;
-use quorate_transport_network::protocol::{
-    HELLO_STREAMS, MESSAGE_STREAMS, STREAM_WINDOW_BYTES_MAX,
-};
 
-use crate::{congestion, datagrams};
+use crate::Limits;
+use crate::protocol::{HELLO_STREAMS, MESSAGE_STREAMS, STREAM_WINDOW_BYTES_MAX};
+use crate::quic::{congestion, datagrams};
 
 /// The connection's receive window until the hello exchange completes. It only needs to fit hellos.
 const HELLO_WINDOW_BYTES: u32 = 4 << 10;

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_transport_network::Limits;
-use quorate_transport_network::protocol::{
-    CloseCode, Connection, ConnectionError, Ended, MESSAGE_STREAMS, Pending, RecvStream, Remote,
-    SendStream, Streams,
-};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
 
-use crate::mux::{Class, Mux};
-use crate::stream::Sending;
+use crate::Limits;
+use crate::protocol::{
+    CloseCode, Connection, ConnectionError, Ended, MESSAGE_STREAMS, Pending, RecvStream, Remote,
+    SendStream, Streams,
+};
+use crate::tcp::mux::{Class, Mux};
+use crate::tcp::stream::Sending;
 
 /// A multiplexer that several tasks use.
 #[derive(Debug)]

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use quorate_transport_network::Limits;
-use quorate_transport_network::protocol::{CloseCode, ConnectionError};
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, Join, Take};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsStream;
 
-use crate::connection::Shared;
+use crate::Limits;
+use crate::protocol::{CloseCode, ConnectionError};
+use crate::tcp::connection::Shared;
 
 /// How long a closed connection waits for the other end to take the close.
 const LINGER: Duration = Duration::from_secs(1);

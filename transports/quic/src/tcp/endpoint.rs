@@ -6,20 +6,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_transport_network::protocol::{
-    Connection, ConnectionError, Endpoint, HANDSHAKE_BYTES_MAX, Incoming, Pending, Protocol,
-    SERVER_NAME, TaskSet, client_tls, handshake_too_large, server_tls,
-};
-use quorate_transport_network::{Identity, Limits};
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::connection::{Shared, TcpConnection};
-use crate::driver::{Driver, Socket, linger, lost};
-use crate::mux::{Mux, Side};
+use crate::protocol::{
+    Connection, ConnectionError, Endpoint, HANDSHAKE_BYTES_MAX, Incoming, Pending, Protocol,
+    SERVER_NAME, TaskSet, client_tls, handshake_too_large, server_tls,
+};
+use crate::tcp::connection::{Shared, TcpConnection};
+use crate::tcp::driver::{Driver, Socket, linger, lost};
+use crate::tcp::mux::{Mux, Side};
+use crate::{Identity, Limits};
 
 /// How many unsent bytes the kernel takes. The rest waits in the multiplexer, where votes go first.
 #[cfg(target_os = "linux")]

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::mux::{Class, Mux, Side};
-use crate::stream::Sending;
+use crate::tcp::mux::{Class, Mux, Side};
+use crate::tcp::stream::Sending;
 
 /// Feeds `input` to an admitted listener, `piece` bytes at a time. Returns the data of each stream,
 /// and why the connection has ended.

@@ -13,10 +13,10 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_transport_network::protocol::{CloseCode, ConnectionError, Ended, HELLO_STREAMS};
 
-use crate::frame::{HEAD_BYTES, Head, Kind, REASON_BYTES_MAX};
-use crate::stream::{End, FIRST_WINDOW_BYTES, Receiving, Sending};
+use crate::protocol::{CloseCode, ConnectionError, Ended, HELLO_STREAMS};
+use crate::tcp::frame::{HEAD_BYTES, Head, Kind, REASON_BYTES_MAX};
+use crate::tcp::stream::{End, FIRST_WINDOW_BYTES, Receiving, Sending};
 
 /// The data of one call of [`Mux::emit`]. Nothing can overtake what has been emitted.
 const BURST_BYTES: usize = 60 << 10;

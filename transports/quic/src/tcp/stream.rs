@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 
 use bytes::{Buf as _, Bytes};
-use quorate_transport_network::protocol::Ended;
 
-use crate::frame::Kind;
+use crate::protocol::Ended;
+use crate::tcp::frame::Kind;
 
 /// How many bytes of a new stream its sender may send without a `Credit`. It must not change.
 pub(crate) const FIRST_WINDOW_BYTES: u32 = 16 << 10;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{NodeId, Transport as _};
-use quorate_transport_network::{
+use quorate_transport_quic::{
     Identity, Limits, NetworkConfig, NetworkTransport, Subject, Validity,
 };
 use rustls::pki_types::CertificateDer;

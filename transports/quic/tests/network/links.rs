@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use quorate_replicator::{Bytes, Channel, NodeId, Transport};
-use quorate_transport_network::{
+use quorate_transport_quic::{
     ClientLink, ClientName, Clients, Lane, LaneReceiver, LaneSender, Limits,
 };
 use tokio::sync::mpsc;

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use quorate_replicator::{NodeId, Transport};
-use quorate_transport_network::Limits;
+use quorate_transport_quic::Limits;
 use tempfile::NamedTempFile;
 use tokio::time::{pause, resume, sleep};
 use tracing::subscriber::{NoSubscriber, set_default};

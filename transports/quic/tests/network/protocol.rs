@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use quorate_transport_network::protocol::{Endpoint, Protocol, TaskSet};
-use quorate_transport_network::{Identity, Limits};
-use quorate_transport_quic::Quic;
-use quorate_transport_tcp::Tcp;
+use quorate_transport_quic::protocol::{Endpoint, Protocol, TaskSet};
+use quorate_transport_quic::tcp::Tcp;
+use quorate_transport_quic::{Identity, Limits, Quic};
 use tokio::runtime::Builder;
 
 thread_local! {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use quorate_replicator::{BulkError, BulkId, BulkOffer, BulkSource, Bytes, NodeId, Transport};
-use quorate_transport_network::Limits;
+use quorate_transport_quic::Limits;
 
 use super::attacker::Line;
 use super::honest::{BAD, Honest};

@@ -2,7 +2,7 @@
 
 use quorate_replicator::ClusterId;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
-use quorate_transport_network::LaneError;
+use quorate_transport_quic::LaneError;
 use rcgen::ExtendedKeyUsagePurpose as Usage;
 
 use super::attacker::{Credentials, Line, dial, listener, tls_client, tls_server};

@@ -1,7 +1,7 @@
 //! A1 to A5, A7 to A9: an attacker without a member's TLS certificate, as client or as server.
 
 use quorate_replicator::{ClusterId, NodeId};
-use quorate_transport_network::{Authority, Validity};
+use quorate_transport_quic::{Authority, Validity};
 use rcgen::ExtendedKeyUsagePurpose as Usage;
 
 use super::attacker::{Credentials, Line, Signer, dial, listener, tls_client, tls_server};

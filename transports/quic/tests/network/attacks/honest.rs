@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use quorate_replicator::{
     BulkOffer, BulkSink, Bytes, Channel, Inbound, NodeId, PeerState, Transport,
 };
-use quorate_transport_network::Limits;
+use quorate_transport_quic::Limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use quorate_replicator::Bytes;
-use quorate_transport_network::{ClientLink, ClientName, Clients, Lane, LaneError, LaneReceiver};
+use quorate_transport_quic::{ClientLink, ClientName, Clients, Lane, LaneError, LaneReceiver};
 use tokio::sync::watch;
 
 use crate::cluster::{Cluster, TestedClient, TestedTransport};

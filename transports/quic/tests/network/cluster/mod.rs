@@ -14,13 +14,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use quorate_conformance::{Network, TransportFactory};
 use quorate_replicator::{ClusterId, NodeId, Transport};
-use quorate_transport_network::protocol::Protocol as _;
-use quorate_transport_network::{Authority, Identity, Limits, NetworkConfig, Subject, Validity};
+use quorate_transport_quic::protocol::Protocol as _;
+use quorate_transport_quic::{Authority, Identity, Limits, NetworkConfig, Subject, Validity};
 
 pub(crate) use self::relay::Relay;
 
-pub(crate) type TestedTransport = quorate_transport_network::NetworkTransport<crate::Tested>;
-pub(crate) type TestedClient = quorate_transport_network::NetworkClient<crate::Tested>;
+pub(crate) type TestedTransport = quorate_transport_quic::NetworkTransport<crate::Tested>;
+pub(crate) type TestedClient = quorate_transport_quic::NetworkClient<crate::Tested>;
 
 pub(crate) fn is_tcp() -> bool {
     crate::Tested::default().name() == "tcp"

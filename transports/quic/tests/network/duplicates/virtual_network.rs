@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_transport_network::protocol::{
+use quorate_transport_quic::protocol::{
     CloseCode, Connection, ConnectionError, Ended, Endpoint, Incoming, Pending, Protocol,
     RecvStream, Remote, SendStream, Streams, TaskSet,
 };
-use quorate_transport_network::{Identity, Limits};
+use quorate_transport_quic::{Identity, Limits};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorate_replicator::{ClusterId, NodeId, PeerState, Transport};
-use quorate_transport_network::{
+use quorate_transport_quic::{
     Authority, CredentialError, Identity, NetworkConfig, NetworkError, Secret, Subject, Validity,
 };
 use rustls::pki_types::CertificateDer;

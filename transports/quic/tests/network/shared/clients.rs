@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{Bytes, Channel, ClusterId, NodeId, PeerState, Transport};
-use quorate_transport_network::{
+use quorate_transport_quic::{
     Authority, ConnectError, Identity, LaneError, LaneSender, Limits, NetworkConfig, Subject,
     Validity,
 };

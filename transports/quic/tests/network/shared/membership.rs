@@ -9,7 +9,7 @@ use quorate_replicator::{
     BulkError, BulkId, BulkOffer, BulkSink, BulkSource, Bytes, Channel, Inbound, Member,
     MemberRole, NodeId, PeerState, SendError, Transport,
 };
-use quorate_transport_network::Direction;
+use quorate_transport_quic::Direction;
 use tokio::sync::watch;
 
 use crate::cluster::receiver::{Receiver, connected, explained, refused, until};

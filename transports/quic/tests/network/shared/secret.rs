@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate_replicator::{Bytes, NodeId, Transport};
-use quorate_transport_network::{
+use quorate_transport_quic::{
     Authority, CertificateInfo, ClusterSecret, INTRODUCTION_BYTES_MAX, Identity, Introductions,
     Secret, Subject, Validity,
 };
