@@ -3,7 +3,7 @@
 mod client;
 mod election;
 mod fork;
-#[path = "../../../../shard/store/tests/support/harness.rs"]
+#[path = "../../../store/tests/support/harness.rs"]
 mod harness;
 mod hostile;
 mod inspection;

@@ -400,7 +400,7 @@ fn encodings_are_frozen() {
     let mut space = Space::new(1 << 30);
     let reply = space.batch(1, vec![operation.clone()]).remove(0);
     let texts = [operation, reply].map(|bytes| bytes.escape_ascii().to_string());
-    assert_eq!(texts.join("\n"), include_str!("encodings.golden").trim_end());
+    assert_eq!(texts.join("\n"), include_str!("etcd/encodings.golden").trim_end());
     assert_eq!(space.summary().1.bytes, 1_858, "the layout of the rows has changed");
     assert_eq!(space.machine.name(), Shards::builder().build().0.name());
 }

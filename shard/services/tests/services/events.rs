@@ -5,7 +5,7 @@ mod client;
 mod executor;
 mod fork;
 mod groups;
-#[path = "../../../../shard/store/tests/support/harness.rs"]
+#[path = "../../../store/tests/support/harness.rs"]
 mod harness;
 mod hostile;
 mod model;
