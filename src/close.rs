@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use quorate_lock::Locks;
 use quorate_replicator::{
     AdminError, Backend, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Role,
     Transport, join_unordered,
 };
+use quorate_services::lock::Locks;
 
 /// Total timeout for closing locks and for the transfers. A healthy cluster needs only a few round
 /// trips.

@@ -246,24 +246,24 @@ pub use quorate_driver_local::LocalConfig;
 pub use quorate_driver_quorum::QuorumConfig;
 #[cfg(feature = "raft")]
 pub use quorate_driver_raft::RaftConfig;
-#[doc(inline)]
-pub use quorate_etcd as etcd;
-#[doc(inline)]
-pub use quorate_events as events;
-#[doc(inline)]
-pub use quorate_lock as lock;
 pub use quorate_replicator::*;
 #[doc(inline)]
-pub use quorate_shard::{self as shard, Kv, Shards, access, kv, moves};
+pub use quorate_services::etcd;
 #[doc(inline)]
-pub use quorate_state::database;
+pub use quorate_services::events;
+#[doc(inline)]
+pub use quorate_services::lock;
+#[doc(inline)]
+pub use quorate_services::state::database;
+#[cfg(feature = "watch")]
+#[doc(inline)]
+pub use quorate_services::watch;
+#[doc(inline)]
+pub use quorate_shard::{self as shard, Kv, Shards, access, kv, moves};
 #[doc(hidden)]
 pub use quorate_storage::directory;
 #[cfg(feature = "quic")]
 pub use quorate_transport_quic::{NetworkConfig, NetworkStatus};
-#[cfg(feature = "watch")]
-#[doc(inline)]
-pub use quorate_watch as watch;
 pub use transports::{TransportKind, Transports};
 
 /// Makes the Rust examples of the README doctests.

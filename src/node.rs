@@ -22,17 +22,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate_events::EventStore;
-use quorate_lock::Locks;
 use quorate_replicator::own_disk::Readers;
 use quorate_replicator::{
     Backend, BackendExt as _, Clock, Consistency, ReadError, Replicator, Session, Transport,
 };
+use quorate_services::events::EventStore;
+use quorate_services::lock::Locks;
+use quorate_services::state::Activator;
+use quorate_services::state::database::{self, LocalQueries};
 use quorate_shard::access::Caller;
 use quorate_shard::state::TypeStatus;
 use quorate_shard::{Kv, Shards};
-use quorate_state::Activator;
-use quorate_state::database::{self, LocalQueries};
 
 use self::shared::{Shared, is_alone};
 #[cfg(feature = "quic")]

@@ -1,8 +1,8 @@
 //! The standard state machine.
 
-use quorate_etcd::Etcd;
-use quorate_events::Events;
-use quorate_lock::LockExtension;
+use quorate_services::etcd::Etcd;
+use quorate_services::events::Events;
+use quorate_services::lock::LockExtension;
 use quorate_shard::{Shards, ShardsBuilder};
 
 use crate::{Config, cold};
@@ -15,7 +15,7 @@ pub fn shards() -> ShardsBuilder {
 
 /// Lets the machine verify the signatures of principals, if this build can.
 pub(crate) fn with_verifier(shards: ShardsBuilder) -> ShardsBuilder {
-    quorate_state::VERIFIER.into_iter().fold(shards, ShardsBuilder::verifier)
+    quorate_services::state::VERIFIER.into_iter().fold(shards, ShardsBuilder::verifier)
 }
 
 /// Like [`shards`], for a program that inspects the stopped data directory of `config`.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_events::{Append, Appended, EventStore, Events, Filter, Start, Subscription};
-use quorate_lock::{LockExtension, LockOptions, Locks};
 use quorate_replicator::{Durability, Session, ShardKey};
+use quorate_services::events::{Append, Appended, EventStore, Events, Filter, Start, Subscription};
+use quorate_services::lock::{LockExtension, LockOptions, Locks};
 use quorate_shard::kv::PutOptions;
 use quorate_shard::{Kv, Shards};
 use tokio::runtime::Runtime;

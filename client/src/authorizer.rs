@@ -22,10 +22,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_replicator::own_disk::Answer;
 use quorate_replicator::{Backend, ReadError, Session, ShardKey};
+use quorate_services::state::database::Queries;
 use quorate_shard::access::{Caller, Denial, Right};
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::{Kv, Shards};
-use quorate_state::database::Queries;
 
 use crate::account::Account;
 pub(crate) use backend::AuthorizedBackend;

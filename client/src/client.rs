@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use quorate_events::EventStore;
-use quorate_lock::Locks;
 use quorate_replicator::{
     AdminError, Backend, Bytes, Cursor, Decision, Event, NodeId, Proposal, Replicator, Session,
     SessionError, ShardKey, Status,
 };
+use quorate_services::events::EventStore;
+use quorate_services::lock::Locks;
+use quorate_services::state::database::{self, Database};
+use quorate_services::state::{EffectHandler, State, States, Types, run_effects_until};
+use quorate_services::watch::{Watch, WatchError, WatchOptions};
 use quorate_shard::Kv;
 use quorate_shard::access::{Access, ROOT};
 use quorate_shard::moves::Moves;
 use quorate_shard::state::{Emits, Replicated};
-use quorate_state::database::{self, Database};
-use quorate_state::{EffectHandler, State, States, Types, run_effects_until};
 use quorate_transport_quic::{Identity, Renewals, Subject};
-use quorate_watch::{Watch, WatchError, WatchOptions};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

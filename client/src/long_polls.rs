@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{ReadError, Resource, ShardKey};
+use quorate_services::watch::{WatchOptions, sleep};
 use quorate_shard::kv::{KvReadError, LongPoll, ReadOptions, Reads as _, WaitingQuery};
 use quorate_shard::limits::KEY_BYTES_MAX;
 use quorate_shard::{Refusal, envelope};
-use quorate_watch::{WatchOptions, sleep};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::authorizer::AuthorizedReads;

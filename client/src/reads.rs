@@ -4,11 +4,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::own_disk::Answer;
 use quorate_replicator::{ReadError, ShardKey};
+use quorate_services::state::database::Queries;
 use quorate_shard::kv::{
     Changes, Got, KvReadError, LongPoll, NamespacePage, OrgPage, OrgReadOptions, Page, ReadOptions,
     Reads, Scan, WaitingQuery,
 };
-use quorate_state::database::Queries;
 
 use crate::confirm::{merge_compacted, merge_of_query};
 use crate::protocol::Request;

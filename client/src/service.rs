@@ -12,10 +12,10 @@ use quorate_replicator::{
     Accepted, AdminError, Backend, BackupSourceError, Consistency, Cursor, GroupId, Handler,
     HandlerError, Health, NodeId, ReadError, Scope, Status,
 };
+use quorate_services::state::database::Queries;
 use quorate_shard::Shards;
 use quorate_shard::access::DefaultRules;
 use quorate_shard::kv::KvReadError;
-use quorate_state::database::Queries;
 use quorate_transport_quic::protocol::Protocol;
 use quorate_transport_quic::{
     ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender, NetworkTransport,

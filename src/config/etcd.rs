@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_etcd::limits::LIST_MAX;
 use quorate_replicator::{NameError, NodeId, ShardKey};
+use quorate_services::etcd::limits::LIST_MAX;
 use quorate_shard::access::ROOT;
 use serde::{Deserialize, Serialize};
 

@@ -2,16 +2,16 @@
 
 #[cfg(feature = "quic")]
 use quorate_client::Authorizer;
-use quorate_events::EventStore;
-use quorate_lock::Locks;
+use quorate_services::events::EventStore;
+use quorate_services::lock::Locks;
+use quorate_services::state::database::{self, Database};
+use quorate_services::state::{EffectHandler, State, States, Types, run_effects_until};
+#[cfg(feature = "watch")]
+use quorate_services::watch::{Watch, WatchError, WatchOptions};
 use quorate_shard::Kv;
 use quorate_shard::access::Access;
 use quorate_shard::moves::Moves;
 use quorate_shard::state::{Emits, Replicated};
-use quorate_state::database::{self, Database};
-use quorate_state::{EffectHandler, State, States, Types, run_effects_until};
-#[cfg(feature = "watch")]
-use quorate_watch::{Watch, WatchError, WatchOptions};
 
 use super::{Namespaces, Node};
 use crate::problem_kind::ProblemKind;

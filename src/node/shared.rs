@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_lock::Locks;
 use quorate_replicator::{
     Admin, Backend, Clock, CloseError, Consistency, Cursor, Decision, Durability, GroupStatus,
     Handler, Health, Position, Proposal, ReadError, Replicator, Scope, Session, SessionError,
     ShardKey, Status, SubscribeError, Subscription, Transport,
 };
+use quorate_services::lock::Locks;
+use quorate_services::state::{Activator, database};
 use quorate_shard::Kv;
-use quorate_state::{Activator, database};
 
 #[cfg(feature = "quic")]
 use crate::NodeError;

@@ -11,15 +11,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_events::Events;
-use quorate_events::protocol::{APPEND, SAVE};
 use quorate_host_core::{Answer, CoreConfig, Effects, HostCore, Responders, Start};
-use quorate_lock::LockExtension;
-use quorate_lock::protocol::ACQUIRE;
 use quorate_replicator::{
     Batch, BatchFrame, CallSignature, Frame, FrameId, GroupId, LogTime, NodeId, Outcomes,
     SessionId, ShardKey, StateMachine,
 };
+use quorate_services::events::Events;
+use quorate_services::events::protocol::{APPEND, SAVE};
+use quorate_services::lock::LockExtension;
+use quorate_services::lock::protocol::ACQUIRE;
 use quorate_shard::envelope::{encode_op, encode_refusal, write_body};
 use quorate_shard::kv::{Op, Transaction, TransactionOp};
 use quorate_shard::{Refusal, Rules, ShardMachine, ShardView, Shards};

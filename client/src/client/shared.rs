@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_lock::Locks;
 use quorate_replicator::{
     Admin, Backend, CloseError, Consistency, Cursor, Decision, Handler, Position, Proposal,
     ReadError, Replicator, Scope, Session, SessionError, ShardKey, Status, SubscribeError,
     Subscription,
 };
-use quorate_state::database;
+use quorate_services::lock::Locks;
+use quorate_services::state::database;
 
 use crate::remote::Remote;
 

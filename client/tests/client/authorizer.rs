@@ -10,12 +10,12 @@ use quorate_replicator::{
     AcceptedStream, BackupRequest, Consistency, Cursor, FrameId, GroupId, MemberChange, NodeId,
     ReadError, ReplicatorExt as _, Scope, SessionId, ShardKey, SubscribeError, SubscriptionEnd,
 };
+use quorate_services::watch::{WatchError, WatchEvent, WatchOptions, sleep};
 use quorate_shard::Kv;
 use quorate_shard::access::{Access, Denial, ROOT, Right};
 use quorate_shard::kv::{
     KvReadError, OrgReadOptions, PutDone, PutOptions, ReadOptions, Scan, WaitingQuery,
 };
-use quorate_watch::{WatchError, WatchEvent, WatchOptions, sleep};
 
 use crate::raft_cluster::RaftCluster;
 use crate::served::Served;

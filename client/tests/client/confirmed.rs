@@ -9,15 +9,15 @@ use quorate_client::{Client, Service};
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_conformance::until_async;
 use quorate_driver_quorum::QuorumDriver;
-use quorate_lock::{LockError, LockExtension, LockOptions};
 use quorate_replicator::{
     Backend, Consistency, Decision, ErrorKind, Frame, FrameId, FrameRole, GroupId, NodeId,
     Position, ProposeError, ReadError, Rejection, Resource, SessionId, ShardKey, Status,
 };
+use quorate_services::lock::{LockError, LockExtension, LockOptions};
+use quorate_services::watch::{WatchEvent, WatchOptions};
 use quorate_shard::kv::{KvReadError, Op, OrgReadOptions, PutOptions, ReadOptions, Scan};
 use quorate_shard::state::{Context, Replicated};
 use quorate_shard::{Shards, ShardsBuilder};
-use quorate_watch::{WatchEvent, WatchOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::proofs::{found, trusting, validating, was_sent};

@@ -9,9 +9,9 @@ use quorate_client::{Client, ClientConfig};
 use quorate_conformance::until;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{NodeId, ReadError, ShardKey};
+use quorate_services::watch::{Watch, WatchError, WatchEvent, WatchOptions, sleep};
 use quorate_shard::Shards;
 use quorate_shard::kv::{Changes, KvReadError, LongPoll, PutOptions, ReadOptions};
-use quorate_watch::{Watch, WatchError, WatchEvent, WatchOptions, sleep};
 
 use crate::raft_cluster::RaftCluster;
 use crate::served::Served;

@@ -33,7 +33,7 @@
 //! use std::sync::Arc;
 //!
 //! use quorate_driver_local::{Local, LocalConfig};
-//! use quorate_events::{Append, Appended, EventStore, Events, HistoryItem, Place, Streams};
+//! use quorate_services::events::{Append, Appended, EventStore, Events, HistoryItem, Place, Streams};
 //! use quorate_host::{HostConfig, Hosted};
 //! use quorate_replicator::{
 //!     Driver as _, Durability, Env, MonotonicClock, NodeId, Session, ShardKey,

@@ -51,7 +51,7 @@
 //!
 //! use quorate_driver_local::{Local, LocalConfig};
 //! use quorate_host::{HostConfig, Hosted};
-//! use quorate_lock::{LockExtension, LockOptions, Locks};
+//! use quorate_services::lock::{LockExtension, LockOptions, Locks};
 //! use quorate_replicator::*;
 //! use quorate_shard::{Kv, Shards};
 //!

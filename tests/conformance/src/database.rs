@@ -1,4 +1,4 @@
-//! Tests a [`Database`](quorate_state::database::Database) as a node uses it, and crashes it at
+//! Tests a [`Database`](quorate_services::state::database::Database) as a node uses it, and crashes it at
 //! every step.
 //!
 //! The suite kills the process after each call, by copying the directory. A database that keeps its

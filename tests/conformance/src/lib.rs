@@ -29,7 +29,7 @@
 //! [`Transport`]: quorate_replicator::Transport
 //! [`Backend`]: quorate_replicator::Backend
 //! [`Engine`]: quorate_driver_api::Engine
-//! [`Database`]: quorate_state::database::Database
+//! [`Database`]: quorate_services::state::database::Database
 
 pub mod database;
 pub mod engine;

@@ -103,7 +103,7 @@ fn forward(node: &Node, effects: &mpsc::UnboundedSender<Effect<u64>>) {
             sent
         }
     };
-    tokio::spawn(quorate_state::run_effects::<Desk>(handles, handler, drop));
+    tokio::spawn(quorate_services::state::run_effects::<Desk>(handles, handler, drop));
 }
 
 #[test]
@@ -240,7 +240,8 @@ async fn client_that_may_not_remove_effects_runs_none() {
         (node.authorizer("ann").kv().unwrap(), mpsc::unbounded_channel());
     let handles = (kv.clone(), quorate::lock::Locks::new(kv).unwrap());
     let handler = move |effect: Effect<u64>| std::future::ready(sender.send(effect));
-    let ended = timeout(MINUTE, quorate_state::run_effects::<Desk>(handles, handler, drop)).await;
+    let ended =
+        timeout(MINUTE, quorate_services::state::run_effects::<Desk>(handles, handler, drop)).await;
     assert_eq!(ended.unwrap().unwrap_err().kind(), ErrorKind::Denied);
     assert_eq!(effects.recv().await, None);
 }
@@ -485,7 +486,7 @@ async fn client_with_a_new_type_waits_for_the_upgrade_of_a_cluster() {
         // The runner reports once at the end of each term, and each term costs several writes.
         let terms = std::sync::atomic::AtomicU32::new(0);
         let count = |_| assert!(terms.fetch_add(1, std::sync::atomic::Ordering::Relaxed) < 40);
-        let ended = quorate_state::run_effects::<Desk>(handles, handler, count).await;
+        let ended = quorate_services::state::run_effects::<Desk>(handles, handler, count).await;
         assert_eq!(ended.unwrap_err().kind(), ErrorKind::Invalid);
         assert_eq!(began.elapsed() > 9 * MINUTE, waits);
     }

@@ -139,7 +139,7 @@ fn run(kv: &Kv, handler: impl EffectHandler<u32>) -> watch::Receiver<Option<Stri
     let (handles, (report, problem)) =
         ((kv.clone(), Locks::new(kv.clone()).unwrap()), watch::channel(None));
     let report = move |problem| drop(report.send_replace(problem));
-    tokio::spawn(quorate_state::run_effects::<Jobs>(handles, handler, report));
+    tokio::spawn(quorate_services::state::run_effects::<Jobs>(handles, handler, report));
     problem
 }
 

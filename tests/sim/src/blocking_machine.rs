@@ -13,7 +13,7 @@ use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Frame, LogTime, Outcomes, Pair, RestoreError,
     StateMachine,
 };
-use quorate_state::database::{Database as _, Result as DatabaseResult};
+use quorate_services::state::database::{Database as _, Result as DatabaseResult};
 use quorate_storage::SimDisk;
 
 use crate::workload::Workload;

@@ -1,8 +1,8 @@
 //! The application of one run: what its nodes register, and the model that checks them.
 
-use quorate_etcd::Etcd;
-use quorate_events::Events;
-use quorate_lock::LockExtension;
+use quorate_services::etcd::Etcd;
+use quorate_services::events::Events;
+use quorate_services::lock::LockExtension;
 use quorate_shard::ShardsBuilder;
 
 use crate::checker::Checker;

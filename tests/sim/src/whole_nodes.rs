@@ -26,10 +26,10 @@ use quorate_replicator::{
     Backend, ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Session,
     ShardKey, StateMachine, Transport as _,
 };
+use quorate_services::state::Activator;
+use quorate_services::state::database::Machine;
 use quorate_shard::limits::Limits;
 use quorate_shard::{Kv, Shards};
-use quorate_state::Activator;
-use quorate_state::database::Machine;
 use quorate_storage::{Keep, SimDisk};
 use quorate_transport_memory::{LinkFaults, MemoryHub, MemoryTransport};
 use tokio::task::JoinSet;

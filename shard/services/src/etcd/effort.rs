@@ -4,11 +4,11 @@ use quorate_shard::ShardView;
 use quorate_shard::effort::{Effort, SLOW_ROWS};
 use quorate_shard::envelope::{decode_body, decode_nested};
 
-use crate::leases::keys_of;
-use crate::protocol::{self, KeyRange, Step, Txn};
-use crate::read::newest_of;
-use crate::rows::LEASES;
-use crate::txn::ENCODED_DEPTH_MAX;
+use crate::etcd::leases::keys_of;
+use crate::etcd::protocol::{self, KeyRange, Step, Txn};
+use crate::etcd::read::newest_of;
+use crate::etcd::rows::LEASES;
+use crate::etcd::txn::ENCODED_DEPTH_MAX;
 
 /// Returning this many bytes counts as a row.
 const BYTES_PER_ROW: usize = 256;

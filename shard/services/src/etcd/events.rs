@@ -2,11 +2,11 @@
 
 use quorate_shard::ShardView;
 
-use crate::head::Head;
-use crate::meter::Meter;
-use crate::protocol::{Event, Events, Follow, KeyRange, KeyValue, Place};
-use crate::read::{live_at, newest_of, pair};
-use crate::rows::{Stored, VERSIONS};
+use crate::etcd::head::Head;
+use crate::etcd::meter::Meter;
+use crate::etcd::protocol::{Event, Events, Follow, KeyRange, KeyValue, Place};
+use crate::etcd::read::{live_at, newest_of, pair};
+use crate::etcd::rows::{Stored, VERSIONS};
 
 /// A page ends with the event that reaches this size. Each slow watcher may hold one.
 const PAGE_BYTES_MAX: usize = 256 << 10;

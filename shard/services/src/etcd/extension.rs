@@ -9,16 +9,16 @@ use quorate_shard::limits::PAGE_BYTES_MAX;
 use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
 use serde_bytes::Bytes as ByteString;
 
-use crate::effort::Estimates;
-use crate::grace::{self, GRACE_KEY};
-use crate::head::{HEAD_KEY, Head, SWEEP_KEY};
-use crate::import::{self, IMPORT_KEY};
-use crate::limits::RENEWALS_MAX;
-use crate::meter::Meter;
-use crate::protocol::import::{IMPORT, IMPORTED};
-use crate::protocol::{self, Follow, KeyRange, Range, Summary};
-use crate::rows::{ATTACHED, KEYS, LEASES, META, TABLES, VERSIONS, Version};
-use crate::{events, leases, legacy, parts, read, sweep, txn};
+use crate::etcd::effort::Estimates;
+use crate::etcd::grace::{self, GRACE_KEY};
+use crate::etcd::head::{HEAD_KEY, Head, SWEEP_KEY};
+use crate::etcd::import::{self, IMPORT_KEY};
+use crate::etcd::limits::RENEWALS_MAX;
+use crate::etcd::meter::Meter;
+use crate::etcd::protocol::import::{IMPORT, IMPORTED};
+use crate::etcd::protocol::{self, Follow, KeyRange, Range, Summary};
+use crate::etcd::rows::{ATTACHED, KEYS, LEASES, META, TABLES, VERSIONS, Version};
+use crate::etcd::{events, leases, legacy, parts, read, sweep, txn};
 
 /// The extension that keeps key spaces. The standard state machine has it.
 #[derive(Clone, Copy, Debug, Default)]

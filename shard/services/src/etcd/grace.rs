@@ -7,9 +7,9 @@
 use bytes::Buf as _;
 use quorate_shard::{Refusal, ShardContext, ShardView};
 
-use crate::head::{Head, NO_TARGET};
-use crate::legacy;
-use crate::rows::META;
+use crate::etcd::head::{Head, NO_TARGET};
+use crate::etcd::legacy;
+use crate::etcd::rows::META;
 
 pub(crate) const GRACE_KEY: &[u8] = b"grace";
 

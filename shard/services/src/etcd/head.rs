@@ -3,8 +3,8 @@
 use bytes::Buf as _;
 use quorate_shard::{Refusal, ShardContext, ShardView};
 
-use crate::protocol::{Failure, Place};
-use crate::rows::{META, NUMBER_MAX, OVERHEAD_BYTES, PLACE_BYTES, encode_place, take_place};
+use crate::etcd::protocol::{Failure, Place};
+use crate::etcd::rows::{META, NUMBER_MAX, OVERHEAD_BYTES, PLACE_BYTES, encode_place, take_place};
 
 pub(crate) const HEAD_KEY: &[u8] = b"head";
 pub(crate) const SWEEP_KEY: &[u8] = b"sweep";

@@ -5,14 +5,14 @@ use std::ops::Bound::{Included, Unbounded};
 use bytes::Buf as _;
 use quorate_shard::{Refusal, ShardContext, ShardView};
 
-use crate::head::{HEAD_KEY, Head};
-use crate::limits::KEY_BYTES_MAX;
-use crate::protocol::import::{ITEMS_MAX, Import};
-use crate::protocol::{Failure, KeyValue, Place};
-use crate::read::newest;
-use crate::rows::{ATTACHED, KEYS, LEASES, META, Stored, VERSIONS, Version, encode_place};
-use crate::writer::attachment;
-use crate::{leases, parts};
+use crate::etcd::head::{HEAD_KEY, Head};
+use crate::etcd::limits::KEY_BYTES_MAX;
+use crate::etcd::protocol::import::{ITEMS_MAX, Import};
+use crate::etcd::protocol::{Failure, KeyValue, Place};
+use crate::etcd::read::newest;
+use crate::etcd::rows::{ATTACHED, KEYS, LEASES, META, Stored, VERSIONS, Version, encode_place};
+use crate::etcd::writer::attachment;
+use crate::etcd::{leases, parts};
 
 pub(crate) const IMPORT_KEY: &[u8] = b"import";
 

@@ -7,12 +7,12 @@ use bytes::{Buf as _, Bytes};
 use quorate_replicator::LogTime;
 use quorate_shard::{Refusal, ShardContext, ShardView};
 
-use crate::head::Head;
-use crate::limits::{REPLY_BYTES_MAX, ROWS_MAX, TTL_MAX, TTL_MIN};
-use crate::protocol::{Failure, Lease};
-use crate::read::newest;
-use crate::rows::{ATTACHED, LEASES};
-use crate::writer::{Writer, attachment};
+use crate::etcd::head::Head;
+use crate::etcd::limits::{REPLY_BYTES_MAX, ROWS_MAX, TTL_MAX, TTL_MIN};
+use crate::etcd::protocol::{Failure, Lease};
+use crate::etcd::read::newest;
+use crate::etcd::rows::{ATTACHED, LEASES};
+use crate::etcd::writer::{Writer, attachment};
 
 /// Returns the TTL of a lease, and the revision floor at its grant.
 fn decode(mut row: &[u8]) -> (i64, u64) {

@@ -6,7 +6,7 @@
 use quorate_shard::envelope::Bounded;
 use serde::Deserialize;
 
-use crate::protocol::{Compare, KeyRange, Put, Range};
+use crate::etcd::protocol::{Compare, KeyRange, Put, Range};
 
 /// The operation of an import is unknown.
 pub(crate) const fn lacks_imports(protocol: u8) -> bool {

@@ -2,9 +2,9 @@
 
 use quorate_shard::{Refusal, ShardContext};
 
-use crate::legacy;
-use crate::limits::{REPLY_BYTES_MAX, ROWS_MAX};
-use crate::protocol::{Failure, KeyValue};
+use crate::etcd::legacy;
+use crate::etcd::limits::{REPLY_BYTES_MAX, ROWS_MAX};
+use crate::etcd::protocol::{Failure, KeyValue};
 
 /// An operation may examine this many rows, whatever the others in its batch have done.
 const ROWS_FREE: usize = 512;

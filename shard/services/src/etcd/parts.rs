@@ -2,8 +2,8 @@
 
 use quorate_shard::{Refusal, ShardContext};
 
-use crate::protocol::Failure;
-use crate::rows::PARTS;
+use crate::etcd::protocol::Failure;
+use crate::etcd::rows::PARTS;
 
 /// How long a first part waits for the second.
 const PART_TTL_MS: u64 = 60_000;

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quorate_shard::ShardView;
 
-use crate::meter::Meter;
-use crate::protocol::{KeyRange, KeyValue, Page, Range, SortBy};
-use crate::rows::{KEYS, Stored, Version};
+use crate::etcd::meter::Meter;
+use crate::etcd::protocol::{KeyRange, KeyValue, Page, Range, SortBy};
+use crate::etcd::rows::{KEYS, Stored, Version};
 
 /// Returns the newest version of a key, which may be a tombstone.
 pub(crate) fn newest(view: ShardView<'_>, key: &[u8]) -> Option<Version> {

@@ -2,9 +2,9 @@
 //!
 //! | table | key | row |
 //! |---|---|---|
-//! | `META` | `head` | the [`Head`](crate::head::Head) |
+//! | `META` | `head` | the [`Head`](crate::etcd::head::Head) |
 //! | `META` | `sweep` | empty; its deadline continues the sweep |
-//! | `META` | `grace` | a [grace](crate::grace) |
+//! | `META` | `grace` | a [grace](crate::etcd::grace) |
 //! | `META` | `import` | the id of the run that imports the key space |
 //! | `VERSIONS` | place | [`Version`], key, value |
 //! | `KEYS` | key | its newest [`Version`] |
@@ -16,7 +16,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use quorate_shard::limits::ROW_BYTES;
 use quorate_shard::{RowView, ShardView, Table};
 
-use crate::protocol::{KeyValue, Place};
+use crate::etcd::protocol::{KeyValue, Place};
 
 pub(crate) const META: u8 = 5;
 pub(crate) const VERSIONS: u8 = 6;
@@ -137,7 +137,7 @@ impl Version {
                     && contents as u64 == key_bytes as u64 + u64::from(version.value_bytes)
             }
         };
-        fits && key_bytes <= crate::limits::KEY_BYTES_MAX
+        fits && key_bytes <= crate::etcd::limits::KEY_BYTES_MAX
             && version.previous.max(version.far) < version.place
             && (1..=NUMBER_MAX).contains(&version.place.revision)
             && (0..=NUMBER_MAX).contains(&version.count)

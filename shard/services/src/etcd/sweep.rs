@@ -5,11 +5,11 @@
 
 use quorate_shard::{Refusal, ShardContext, Update};
 
-use crate::grace;
-use crate::head::{Head, NO_TARGET, SWEEP_KEY, schedule_sweep};
-use crate::protocol::{Failure, Place};
-use crate::read::newest;
-use crate::rows::{KEYS, META, Stored, VERSIONS, Version, encode_place};
+use crate::etcd::grace;
+use crate::etcd::head::{Head, NO_TARGET, SWEEP_KEY, schedule_sweep};
+use crate::etcd::protocol::{Failure, Place};
+use crate::etcd::read::newest;
+use crate::etcd::rows::{KEYS, META, Stored, VERSIONS, Version, encode_place};
 
 /// The most versions of one key space that the sweep visits in one batch.
 const VISITS_MAX: usize = 10_000;

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use quorate_shard::{Refusal, ShardContext, ShardView, envelope};
 
-use crate::head::{HEAD_COST, Head};
-use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX};
-use crate::meter::Meter;
-use crate::protocol::{Compare, Done, Failure, KeyRange, Put, Range, Step, Target, Txn};
-use crate::read::{newest, newest_of, pair, scan};
-use crate::rows::{Stored, Version};
-use crate::writer::{Writer, put_cost};
-use crate::{grace, leases, legacy};
+use crate::etcd::head::{HEAD_COST, Head};
+use crate::etcd::limits::{DEPTH_MAX, KEY_BYTES_MAX};
+use crate::etcd::meter::Meter;
+use crate::etcd::protocol::{Compare, Done, Failure, KeyRange, Put, Range, Step, Target, Txn};
+use crate::etcd::read::{newest, newest_of, pair, scan};
+use crate::etcd::rows::{Stored, Version};
+use crate::etcd::writer::{Writer, put_cost};
+use crate::etcd::{grace, leases, legacy};
 
 /// Each transaction nests a tuple, a list and a variant; the innermost steps nest a little further.
 pub(crate) const ENCODED_DEPTH_MAX: usize = 3 * DEPTH_MAX + 4;

@@ -2,10 +2,12 @@
 
 use quorate_shard::{Refusal, ShardContext, ShardView};
 
-use crate::grace;
-use crate::head::Head;
-use crate::protocol::Place;
-use crate::rows::{ATTACHED, KEYS, OVERHEAD_BYTES, VERSION_BYTES, VERSIONS, Version, encode_place};
+use crate::etcd::grace;
+use crate::etcd::head::Head;
+use crate::etcd::protocol::Place;
+use crate::etcd::rows::{
+    ATTACHED, KEYS, OVERHEAD_BYTES, VERSION_BYTES, VERSIONS, Version, encode_place,
+};
 
 /// Returns the key of the row that attaches `key` to a lease.
 pub(crate) fn attachment(lease: i64, key: &[u8]) -> Vec<u8> {

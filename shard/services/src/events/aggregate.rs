@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Append, Codec, CodecError};
+use crate::events::{Append, Codec, CodecError};
 
 /// A state that is folded from the events of one stream, starting at its default.
 ///
@@ -29,7 +29,7 @@ pub trait Aggregate: Clone + Default + Serialize + DeserializeOwned {
 
 pub(crate) type Hook<A> = Box<dyn FnOnce(&A, &[<A as Aggregate>::Event]) + Send>;
 
-/// The changes of one attempt of a [command](crate::Executor::execute). They are appended
+/// The changes of one attempt of a [command](crate::events::Executor::execute). They are appended
 /// atomically, or not at all.
 pub struct Changes<A: Aggregate> {
     pub(crate) state: Arc<A>,
@@ -74,7 +74,7 @@ impl<A: Aggregate> Changes<A> {
     /// Calls `hook` with the new state and the raised events, if this attempt succeeds.
     ///
     /// Hooks run in order, before the command returns. A panic in one does not affect the others or
-    /// the result. A crash can skip them; a [subscription](crate::Subscription) misses nothing.
+    /// the result. A crash can skip them; a [subscription](crate::events::Subscription) misses nothing.
     pub fn on_success(&mut self, hook: impl FnOnce(&A, &[A::Event]) + Send + 'static) {
         self.hooks.push(Box::new(hook));
     }

@@ -20,10 +20,10 @@ pub struct Event {
     pub revision: u64,
     /// The event's payload.
     pub data: Bytes,
-    /// The [time of its append](crate::Append::at), in milliseconds since the Unix epoch.
+    /// The [time of its append](crate::events::Append::at), in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
-    /// The event's [type](crate::Append::typed_event). An event with a type also has a time.
+    /// The event's [type](crate::events::Append::typed_event). An event with a type also has a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_type: Option<String>,
 }
@@ -58,7 +58,7 @@ pub struct Place {
 
 impl Place {
     /// The position after all possible events. No feed reaches it. Use it with
-    /// [`EventStore::trim`](crate::EventStore::trim).
+    /// [`EventStore::trim`](crate::events::EventStore::trim).
     pub const END: Self = Self { revision: u64::MAX, number: u64::MAX };
 
     /// Returns the position after all events of `revision`.
@@ -82,7 +82,7 @@ pub struct Head {
 }
 
 impl Head {
-    /// Returns the revision at which the stream was [closed](crate::EventStore::archive) for the
+    /// Returns the revision at which the stream was [closed](crate::events::EventStore::archive) for the
     /// archive, or `None` if it is open.
     pub fn closed_revision(&self) -> Option<u64> {
         self.lifecycle.closed
@@ -117,7 +117,7 @@ pub struct Status {
     pub name: String,
     /// The log time at which the status was last set.
     pub since: LogTime,
-    /// The [time of the append](crate::Append::at) that set it, in milliseconds since the Unix
+    /// The [time of the append](crate::events::Append::at) that set it, in milliseconds since the Unix
     /// epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
@@ -223,7 +223,7 @@ pub struct ArchiveJob {
 pub struct ArchiveQueue {
     /// Their number.
     pub streams: u64,
-    /// How many of the [first ones](crate::limits::JOBS_EXAMINED_MAX) archivers have leased.
+    /// How many of the [first ones](crate::events::limits::JOBS_EXAMINED_MAX) archivers have leased.
     pub leased: u64,
     /// Whether one can be leased now. The others are leased, or wait for a consumer group.
     pub is_ready: bool,

@@ -8,14 +8,14 @@ use quorate_shard::envelope::{self, Bounded};
 use quorate_shard::{Refusal, ShardContext, Update};
 use serde_bytes::Bytes as ByteString;
 
-use crate::keys::{self, check_name};
-use crate::limits::{APPEND_EVENTS_MAX, LABELS_MAX, MISSED_BYTES_MAX, TIME_MS_MAX};
-use crate::{Appended, Event, Head, Status, heads, removals};
+use crate::events::keys::{self, check_name};
+use crate::events::limits::{APPEND_EVENTS_MAX, LABELS_MAX, MISSED_BYTES_MAX, TIME_MS_MAX};
+use crate::events::{Appended, Event, Head, Status, heads, removals};
 
 /// The events, status and labels of one atomic append.
 ///
 /// ```
-/// use quorate_events::Append;
+/// use quorate_services::events::Append;
 ///
 /// let paid = Append::default().event("paid").status("to be sent").label("customer", "ann");
 /// ```

@@ -5,7 +5,7 @@ use quorate_replicator::ShardKey;
 use quorate_shard::envelope;
 use serde::{Deserialize, Serialize};
 
-use crate::{Event, Head, Snapshot};
+use crate::events::{Event, Head, Snapshot};
 
 /// The first bytes of an encoded stream, which end with the version of the format. They are stored
 /// and must not change.
@@ -14,7 +14,7 @@ const MAGIC: &[u8] = b"quorate stream 1\n";
 /// Why an [`Archive`] failed.
 pub type StorageError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Keeps the streams that an [`Archiver`](crate::Archiver) takes out of a cluster.
+/// Keeps the streams that an [`Archiver`](crate::events::Archiver) takes out of a cluster.
 ///
 /// Names of streams and namespaces are arbitrary text. Escape or hash them before they become
 /// paths.

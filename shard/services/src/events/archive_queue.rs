@@ -8,10 +8,10 @@ use std::ops::Bound;
 use quorate_replicator::{LogTime, planted};
 use quorate_shard::{Refusal, RowView, ShardContext, ShardView, envelope};
 
-use crate::groups::{self, GroupRow};
-use crate::keys::{self, ARCHIVE_QUEUE};
-use crate::limits::JOBS_EXAMINED_MAX;
-use crate::{ArchiveJob, ArchiveQueue, Head, Place, Removed, heads, removals};
+use crate::events::groups::{self, GroupRow};
+use crate::events::keys::{self, ARCHIVE_QUEUE};
+use crate::events::limits::JOBS_EXAMINED_MAX;
+use crate::events::{ArchiveJob, ArchiveQueue, Head, Place, Removed, heads, removals};
 
 /// Returns the key of a stream whose last event is at `latest`. Consumer groups finish the streams
 /// in the order of these keys.

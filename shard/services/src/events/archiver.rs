@@ -7,9 +7,9 @@ use std::time::Duration;
 use quorate_replicator::{ErrorKind, ShardKey, into_error};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions, WaitingQuery};
 
-use crate::limits::LEASE_MS_MIN;
-use crate::reader::SLEEP;
-use crate::{
+use crate::events::limits::LEASE_MS_MIN;
+use crate::events::reader::SLEEP;
+use crate::events::{
     Archive, ArchiveJob, ArchiveQueue, ArchivedStream, EventStore, History, Removed, StorageError,
     protocol,
 };

@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::Bytes as ByteString;
 
-use crate::answers::Trimmed;
-use crate::{
+use crate::events::answers::Trimmed;
+use crate::events::{
     Append, Appended, Feed, History, LabelValue, Page, PageToken, Place, Removed, Saved, Stream,
     protocol,
 };
@@ -20,7 +20,7 @@ use crate::{
 /// share that session.
 ///
 /// Stream names, statuses, labels and label values are strings of 1 to
-/// [`NAME_BYTES_MAX`](crate::limits::NAME_BYTES_MAX) bytes without NUL characters.
+/// [`NAME_BYTES_MAX`](crate::events::limits::NAME_BYTES_MAX) bytes without NUL characters.
 #[derive(Clone, Debug)]
 pub struct EventStore {
     kv: Kv,
@@ -40,7 +40,7 @@ pub enum Streams<'a> {
 }
 
 impl EventStore {
-    /// Creates a client for the cluster of `kv`. All nodes must have the [`Events`](crate::Events)
+    /// Creates a client for the cluster of `kv`. All nodes must have the [`Events`](crate::events::Events)
     /// extension.
     pub fn new(kv: Kv) -> Self {
         Self { kv, within: DEFAULT_TIMEOUT }
@@ -235,7 +235,7 @@ impl EventStore {
     }
 
     /// Returns the first page of [`events`](Self::events), or of [`load`](Self::load) if `after` is
-    /// `None`. More events follow if the page ends before [`Head::last`](crate::Head::last).
+    /// `None`. More events follow if the page ends before [`Head::last`](crate::events::Head::last).
     ///
     /// # Errors
     ///

@@ -9,10 +9,12 @@ use quorate_shard::{Refusal, envelope};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::groups::POLL_SYNCS;
-use crate::protocol::{self, Assignment, Follow, GroupSync, SyncStep};
-use crate::reader::{RETRY_PAUSE, Reader, WAIT_MAX};
-use crate::{Batch, EventStore, Feed, Filter, Group, Place, Start, SubscriptionError, backoff};
+use crate::events::groups::POLL_SYNCS;
+use crate::events::protocol::{self, Assignment, Follow, GroupSync, SyncStep};
+use crate::events::reader::{RETRY_PAUSE, Reader, WAIT_MAX};
+use crate::events::{
+    Batch, EventStore, Feed, Filter, Group, Place, Start, SubscriptionError, backoff,
+};
 
 /// How often a member syncs while it waits for others to hand its share of the partitions over.
 const UNSETTLED_INTERVAL: Duration = Duration::from_millis(250);
@@ -340,7 +342,7 @@ impl Consumer {
     }
 
     /// Stores that the last batch is handled up to `upto`: its [`next`](Batch::next), or the
-    /// [position](crate::Event::place) of one of its events. Streams may move to other members
+    /// [position](crate::events::Event::place) of one of its events. Streams may move to other members
     /// once the whole batch is committed, or the next one is requested.
     ///
     /// Returns `false` if the lease had ended, so that another member may have got the same events.

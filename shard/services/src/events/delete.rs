@@ -3,8 +3,8 @@
 use quorate_replicator::planted;
 use quorate_shard::{Refusal, ShardContext, envelope};
 
-use crate::append::{set_label, set_status};
-use crate::{Head, Removed, archive_queue, heads, keys, removals};
+use crate::events::append::{set_label, set_status};
+use crate::events::{Head, Removed, archive_queue, heads, keys, removals};
 
 pub(crate) fn delete(body: &[u8], context: &mut ShardContext<'_>) -> Result<Removed, Refusal> {
     let (stream, expected, closed): (&str, Option<u64>, Option<u64>) = envelope::decode_body(body)?;
@@ -26,7 +26,7 @@ pub(crate) fn delete(body: &[u8], context: &mut ShardContext<'_>) -> Result<Remo
     context.remove(keys::SNAPSHOTS, stream.as_bytes());
     // The new rows come last, so that they find room in a full state.
     purge(context, stream)?;
-    planted!(DeletionUnreported, latest = crate::Place::default());
+    planted!(DeletionUnreported, latest = crate::events::Place::default());
     if last > 0 {
         removals::record(context, stream, latest)?;
     }

@@ -9,10 +9,10 @@ use quorate_replicator::{Error, ErrorKind, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError};
 use serde_bytes::Bytes as ByteString;
 
-use crate::backoff::ATTEMPTS_MAX;
-use crate::cache::Cache;
-use crate::progress::{Missing, Progress};
-use crate::{
+use crate::events::backoff::ATTEMPTS_MAX;
+use crate::events::cache::Cache;
+use crate::events::progress::{Missing, Progress};
+use crate::events::{
     Aggregate, Appended, Changes, Codec as _, CodecError, EventStore, Place, Saved, protocol,
 };
 

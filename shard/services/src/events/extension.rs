@@ -5,11 +5,11 @@ use std::ops::RangeInclusive;
 use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table, envelope};
 use serde_bytes::Bytes as ByteString;
 
-use crate::groups::{self, GroupRow};
-use crate::{append, archive_queue, delete, feed, keys, protocol, queries, snapshots};
+use crate::events::groups::{self, GroupRow};
+use crate::events::{append, archive_queue, delete, feed, keys, protocol, queries, snapshots};
 
 /// The event store extension. Add it to every node's state machine, and access it through an
-/// [`EventStore`](crate::EventStore).
+/// [`EventStore`](crate::events::EventStore).
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(clippy::exhaustive_structs, reason = "the extension is stateless")]
 pub struct Events;

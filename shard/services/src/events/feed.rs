@@ -5,10 +5,10 @@ use std::ops::Bound;
 use quorate_replicator::planted;
 use quorate_shard::{Awaited, Refusal, ShardView, envelope};
 
-use crate::limits::PAGE_EXAMINED_MAX;
-use crate::protocol::Follow;
-use crate::queries::PageBudget;
-use crate::{Feed, Filter, Place, keys, removals};
+use crate::events::limits::PAGE_EXAMINED_MAX;
+use crate::events::protocol::Follow;
+use crate::events::queries::PageBudget;
+use crate::events::{Feed, Filter, Place, keys, removals};
 
 pub(crate) fn all(body: &[u8], view: ShardView<'_>) -> Result<Feed, Refusal> {
     let (after, max): (Place, u64) = envelope::decode_body(body)?;

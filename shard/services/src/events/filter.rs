@@ -3,15 +3,15 @@
 use quorate_shard::Refusal;
 use serde::{Deserialize, Serialize};
 
-use crate::bounded;
-use crate::keys::check_name;
-use crate::limits::FILTER_TYPES_MAX;
+use crate::events::bounded;
+use crate::events::keys::check_name;
+use crate::events::limits::FILTER_TYPES_MAX;
 
 /// Which events a subscription or a consumer group gets. An event must meet all conditions that are
 /// set; the default filter selects all events.
 ///
 /// ```
-/// use quorate_events::Filter;
+/// use quorate_services::events::Filter;
 ///
 /// let payments = Filter::default().prefix("order-").event_type("paid").event_type("refunded");
 /// ```

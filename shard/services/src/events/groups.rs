@@ -10,10 +10,10 @@ use quorate_replicator::LogTime;
 use quorate_shard::{Refusal, RowView, ShardContext, ShardView, envelope};
 use serde::{Deserialize, Serialize};
 
-use crate::keys::{self, GROUPS, check_name};
-use crate::limits::{GROUPS_MAX, PARTITIONS};
-use crate::protocol::{self, Assignment, GroupSync, SyncStep};
-use crate::{Filter, Place, legacy};
+use crate::events::keys::{self, GROUPS, check_name};
+use crate::events::limits::{GROUPS_MAX, PARTITIONS};
+use crate::events::protocol::{self, Assignment, GroupSync, SyncStep};
+use crate::events::{Filter, Place, legacy};
 
 /// How many sync numbers after that of a join are left to polls, which count up by one. Other calls
 /// of a member skip them. This exceeds the syncs of the longest HTTP request, and must not change.

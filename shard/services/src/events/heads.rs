@@ -2,8 +2,8 @@
 
 use quorate_shard::{Refusal, ShardContext, Update, envelope};
 
-use crate::keys::{self, check_name};
-use crate::{Head, protocol};
+use crate::events::keys::{self, check_name};
+use crate::events::{Head, protocol};
 
 pub(crate) fn read(context: &ShardContext<'_>, stream: &str) -> Result<Head, Refusal> {
     check_name(stream)?;

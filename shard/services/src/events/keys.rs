@@ -26,8 +26,8 @@
 use quorate_replicator::LogTime;
 use quorate_shard::{Refusal, RowView, Table, envelope};
 
-use crate::limits::{LEASE_MS_MAX, LEASE_MS_MIN, NAME_BYTES_MAX};
-use crate::{Event, Head, Place, Snapshot};
+use crate::events::limits::{LEASE_MS_MAX, LEASE_MS_MIN, NAME_BYTES_MAX};
+use crate::events::{Event, Head, Place, Snapshot};
 
 pub(crate) const REMOVALS: u8 = 14;
 pub(crate) const PURGES: u8 = 15;

@@ -3,7 +3,7 @@
 use quorate_replicator::ShardKey;
 use quorate_shard::kv::KvReadError;
 
-use crate::{Event, EventStore, Snapshot, backoff};
+use crate::events::{Event, EventStore, Snapshot, backoff};
 
 /// The part of a stream that a state includes.
 #[derive(Clone, Copy, Debug, Default)]

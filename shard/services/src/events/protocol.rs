@@ -2,14 +2,14 @@
 //!
 //! | operation | body | reply |
 //! |---|---|---|
-//! | [`APPEND`] | stream, expected, events, status, labels | [`Appended`](crate::Appended) |
-//! | [`SAVE`] | stream, number of the last event in the snapshot, data | [`Saved`](crate::Saved) |
+//! | [`APPEND`] | stream, expected, events, status, labels | [`Appended`](crate::events::Appended) |
+//! | [`SAVE`] | stream, number of the last event in the snapshot, data | [`Saved`](crate::events::Saved) |
 //! | [`TRIM`] | stream, last [`Place`] to trim | number trimmed, more to trim? |
 //! | [`APPEND_TIMED`] | stream, expected, as of, time, typed events, status, labels | as `APPEND` |
 //! | [`SAVE_AS_OF`] | as `SAVE`, then as of | as `SAVE` |
-//! | [`CLOSE`] | stream, expected | [`Removed`](crate::Removed) |
-//! | [`LEASE`] | optional [`ArchiveJob`](crate::ArchiveJob), milliseconds | the job, if any |
-//! | [`DELETE`] | stream, expected, optional revision of its job | [`Removed`](crate::Removed) |
+//! | [`CLOSE`] | stream, expected | [`Removed`](crate::events::Removed) |
+//! | [`LEASE`] | optional [`ArchiveJob`](crate::events::ArchiveJob), milliseconds | the job, if any |
+//! | [`DELETE`] | stream, expected, optional revision of its job | [`Removed`](crate::events::Removed) |
 //! | [`SYNC_GROUP`] | [`GroupSync`] | [`Assignment`] |
 //! | `SYNC_GROUP` with a number | `GroupSync`, number | `Assignment` |
 //! | `SYNC_GROUP` after a loss | group, created, partitions as bits, revision | the previous revision |
@@ -28,23 +28,23 @@
 //!
 //! | query | body | reply |
 //! |---|---|---|
-//! | [`LOAD`] | stream, after event number, snapshot wanted? | [`History`](crate::History) |
-//! | [`BY_PREFIX`] | prefix, (after, limit) | a [`Page`](crate::Page) of streams |
+//! | [`LOAD`] | stream, after event number, snapshot wanted? | [`History`](crate::events::History) |
+//! | [`BY_PREFIX`] | prefix, (after, limit) | a [`Page`](crate::events::Page) of streams |
 //! | [`BY_STATUS`] | status, (after, limit) | a page of streams |
 //! | [`BY_LABEL`] | label, value, (after, limit) | a page of streams |
-//! | [`LABEL_VALUES`] | label, (after, limit) | a [`Page`](crate::Page) of values |
-//! | [`FEED`] | after [`Place`], limit | [`Feed`](crate::Feed) |
+//! | [`LABEL_VALUES`] | label, (after, limit) | a [`Page`](crate::events::Page) of values |
+//! | [`FEED`] | after [`Place`], limit | [`Feed`](crate::events::Feed) |
 //! | [`FULL`] | one of the kinds above, its encoded body | its reply |
-//! | [`FOLLOW`] | [`Follow`] | [`Feed`](crate::Feed), the namespace's revision |
-//! | [`ARCHIVE_QUEUE`] | nothing | [`ArchiveQueue`](crate::ArchiveQueue) |
-//! | [`GROUPS`] | nothing | a list of [`Group`](crate::Group)s |
+//! | [`FOLLOW`] | [`Follow`] | [`Feed`](crate::events::Feed), the namespace's revision |
+//! | [`ARCHIVE_QUEUE`] | nothing | [`ArchiveQueue`](crate::events::ArchiveQueue) |
+//! | [`GROUPS`] | nothing | a list of [`Group`](crate::events::Group)s |
 //!
 //! `FOLLOW` and `ARCHIVE_QUEUE` can [wait](quorate_shard::Kv::ask_waiting).
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::PARTITIONS;
-use crate::{Filter, Place, bounded};
+use crate::events::limits::PARTITIONS;
+use crate::events::{Filter, Place, bounded};
 
 /// Appends to a stream, and sets its status and labels.
 pub const APPEND: u16 = 220;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quorate_shard::{Refusal, RowView, ShardView, envelope};
 use serde_bytes::Bytes as ByteString;
 
-use crate::keys::{self, check_name};
-use crate::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
-use crate::{History, LabelValue, Page, PageToken, Stream};
+use crate::events::keys::{self, check_name};
+use crate::events::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use crate::events::{History, LabelValue, Page, PageToken, Stream};
 
 /// The remaining capacity of a page.
 pub(crate) struct PageBudget {

@@ -6,9 +6,9 @@ use quorate_replicator::{Consistency, ErrorKind, InFlight, ReadError, ShardKey, 
 use quorate_shard::kv::{KvError, KvReadError, Sleep, WaitingQuery};
 use tokio::time::Instant;
 
-use crate::limits::PAGE_ITEMS_MAX;
-use crate::protocol::{self, Follow};
-use crate::{Event, EventStore, Feed, Filter, Place};
+use crate::events::limits::PAGE_ITEMS_MAX;
+use crate::events::protocol::{self, Follow};
+use crate::events::{Event, EventStore, Feed, Filter, Place};
 
 /// The longest wait of a poll, after which the reader notices a node that is cut off.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);

@@ -4,9 +4,9 @@ use std::ops::Bound;
 
 use quorate_shard::{Refusal, ShardContext, ShardView, Update};
 
-use crate::limits::{PARTITIONS, REMOVALS_KEPT, TRIM_EVENTS_MAX};
-use crate::protocol::{Follow, partition};
-use crate::{Place, keys, legacy};
+use crate::events::limits::{PARTITIONS, REMOVALS_KEPT, TRIM_EVENTS_MAX};
+use crate::events::protocol::{Follow, partition};
+use crate::events::{Place, keys, legacy};
 
 /// Removes a stream's oldest events while `is_covered` holds, as many as one operation may. Returns
 /// their positions, and whether more are covered.

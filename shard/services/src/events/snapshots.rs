@@ -3,8 +3,8 @@
 use quorate_shard::{Refusal, ShardContext, envelope};
 use serde_bytes::Bytes as ByteString;
 
-use crate::answers::Trimmed;
-use crate::{Place, Saved, groups, heads, keys, legacy, removals};
+use crate::events::answers::Trimmed;
+use crate::events::{Place, Saved, groups, heads, keys, legacy, removals};
 
 pub(crate) fn save(body: &[u8], context: &mut ShardContext<'_>) -> Result<Saved, Refusal> {
     let (stream, upto, data) = envelope::decode_body(body)?;

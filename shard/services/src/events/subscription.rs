@@ -6,8 +6,8 @@ use quorate_replicator::ShardKey;
 use quorate_shard::kv::KvReadError;
 use tokio::time::Instant;
 
-use crate::reader::{RETRY_PAUSE, Reader, WAIT_MAX};
-use crate::{Batch, EventStore, Feed, Filter, Place, Start, Streams, SubscriptionError};
+use crate::events::reader::{RETRY_PAUSE, Reader, WAIT_MAX};
+use crate::events::{Batch, EventStore, Feed, Filter, Place, Start, Streams, SubscriptionError};
 
 impl EventStore {
     /// Subscribes to the committed events that `filter` selects.

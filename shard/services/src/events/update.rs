@@ -3,9 +3,9 @@
 use quorate_replicator::{ErrorKind, ShardKey, into_error};
 use quorate_shard::kv::{KvError, KvReadError};
 
-use crate::backoff::ATTEMPTS_MAX;
-use crate::progress::Progress;
-use crate::{Append, Appended, Event, EventStore, Snapshot};
+use crate::events::backoff::ATTEMPTS_MAX;
+use crate::events::progress::Progress;
+use crate::events::{Append, Appended, Event, EventStore, Snapshot};
 
 /// An item of a stream's history, to be folded into a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl EventStore {
     /// appended: the new events are folded and `decide` runs again. An empty [`Append`] ends the
     /// update without a write.
     ///
-    /// Each call reads the stream; an [`Executor`](crate::Executor) caches the state. If the stream
+    /// Each call reads the stream; an [`Executor`](crate::events::Executor) caches the state. If the stream
     /// may be deleted and created again meanwhile, give the append a [time](Append::at). Only such
     /// an append tells the new stream from the old one.
     ///

@@ -11,11 +11,11 @@ use quorate_shard::kv::KvError;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::guard::Grant;
-use crate::keeper::{Keeper, Subject};
-use crate::protocol::{self, Acquired, Target};
-use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
-use crate::{LockError, LockOptions, waiting};
+use crate::lock::guard::Grant;
+use crate::lock::keeper::{Keeper, Subject};
+use crate::lock::protocol::{self, Acquired, Target};
+use crate::lock::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
+use crate::lock::{LockError, LockOptions, waiting};
 
 /// The reply channel of an acquire.
 type Responder = oneshot::Sender<Result<Grant, LockError>>;

@@ -13,14 +13,16 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::claim::Claim;
-use crate::ending::Ending;
-use crate::keeper::Keeper;
-use crate::protocol::Target;
-use crate::request::{CALL_TIMEOUT, Request};
-use crate::tracker::{Identity, Owner, Tracker};
-use crate::{Guard, Lock, LockError, LockFilter, LockInfo, LockOptions, LockPage, LockStatistics};
-use crate::{Waiter, protocol, row, waiting};
+use crate::lock::claim::Claim;
+use crate::lock::ending::Ending;
+use crate::lock::keeper::Keeper;
+use crate::lock::protocol::Target;
+use crate::lock::request::{CALL_TIMEOUT, Request};
+use crate::lock::tracker::{Identity, Owner, Tracker};
+use crate::lock::{
+    Guard, Lock, LockError, LockFilter, LockInfo, LockOptions, LockPage, LockStatistics, Waiter,
+    protocol, row, waiting,
+};
 
 /// Upper bound of [`Locks::within`], so that deadlines cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -41,7 +43,7 @@ pub struct Locks {
 
 impl Locks {
     /// Creates a client for the cluster of `kv`, which must have the
-    /// [extension](crate::LockExtension).
+    /// [extension](crate::lock::LockExtension).
     ///
     /// # Errors
     ///
@@ -69,7 +71,7 @@ impl Locks {
     /// |---|---|---|
     /// | [`acquire`](Self::acquire) | [`LockOptions::wait`] | also `within` since the last answer |
     /// | [`Guard::release`] | 10 s, at most the TTL | `within`, at most the TTL |
-    /// | other writes, [`Observer::next`](crate::Observer::next) | 10 s | `within` |
+    /// | other writes, [`Observer::next`](crate::lock::Observer::next) | 10 s | `within` |
     /// | [`check`](Self::check) | 2 s | `within` |
     #[must_use]
     pub fn within(mut self, within: Duration) -> Self {
@@ -325,7 +327,7 @@ impl Locks {
 
     /// Lists the held locks whose names start with `prefix` and follow `after`, in byte order.
     ///
-    /// Returns at most `max` locks, capped at [`PAGE_LOCKS_MAX`](crate::limits::PAGE_LOCKS_MAX). If
+    /// Returns at most `max` locks, capped at [`PAGE_LOCKS_MAX`](crate::lock::limits::PAGE_LOCKS_MAX). If
     /// the page is full, there may be more.
     ///
     /// # Errors
@@ -369,7 +371,7 @@ impl Locks {
     /// Returns a page of the locks that match `filter` and follow `after`, with their waiters.
     ///
     /// The page has at most `max` locks, capped at
-    /// [`PAGE_LOCKS_MAX`](crate::limits::PAGE_LOCKS_MAX). Continue after [`LockPage::next`].
+    /// [`PAGE_LOCKS_MAX`](crate::lock::limits::PAGE_LOCKS_MAX). Continue after [`LockPage::next`].
     ///
     /// # Errors
     ///

@@ -7,8 +7,8 @@ use quorate_replicator::{Backoff, ErrorKind, InFlight, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
 use tokio::time::{Instant, sleep};
 
-use crate::retry::RETRY_DELAY;
-use crate::{Guard, Leader, Lease, LockError, LockOptions, Locks, protocol, row, waiting};
+use crate::lock::retry::RETRY_DELAY;
+use crate::lock::{Guard, Leader, Lease, LockError, LockOptions, Locks, protocol, row, waiting};
 
 /// An election among the clients of a cluster. The leader is the holder of the lock of this name.
 ///

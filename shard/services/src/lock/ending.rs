@@ -5,9 +5,9 @@ use quorate_shard::Kv;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::LockError;
-use crate::protocol::{self, Progress, Target};
-use crate::request::Request;
+use crate::lock::LockError;
+use crate::lock::protocol::{self, Progress, Target};
+use crate::lock::request::Request;
 
 pub(crate) struct Ending<'a> {
     kv: &'a Kv,

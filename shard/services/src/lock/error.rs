@@ -18,7 +18,10 @@ pub enum LockError {
         left: Duration,
     },
     /// The lock's queue is full.
-    #[error("the lock's queue is full ({} waiters); try again later", crate::limits::WAITERS_MAX)]
+    #[error(
+        "the lock's queue is full ({} waiters); try again later",
+        crate::lock::limits::WAITERS_MAX
+    )]
     QueueFull,
     /// The cluster refused the request, or the request could not be submitted.
     #[error(transparent)]

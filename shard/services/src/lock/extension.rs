@@ -10,10 +10,11 @@ use std::ops::RangeInclusive;
 
 use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table, envelope};
 
-use crate::limits::MS_MAX;
-use crate::row::{self, CLAIMS, COUNTERS, INTENTS, LEASES, LOCKS, Leased, QUEUE};
-use crate::row::{Details, Waiting};
-use crate::{legacy, protocol};
+use crate::lock::limits::MS_MAX;
+use crate::lock::row::{
+    self, CLAIMS, COUNTERS, Details, INTENTS, LEASES, LOCKS, Leased, QUEUE, Waiting,
+};
+use crate::lock::{legacy, protocol};
 
 /// Adds locks to every namespace. Register it on all nodes with
 /// [`ShardsBuilder::extension`](quorate_shard::ShardsBuilder::extension).

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::LockError;
-use crate::tracker::Owner;
+use crate::lock::LockError;
+use crate::lock::tracker::Owner;
 
 /// The reply channel of a release.
 pub(crate) type ReleaseResponder = oneshot::Sender<Result<bool, LockError>>;
@@ -74,7 +74,7 @@ impl Guard {
     /// next answered renewal. Renewals are sent five times per TTL, and at least every ten
     /// seconds.
     ///
-    /// After [`Locks::close`](crate::Locks::close), it returns at once.
+    /// After [`Locks::close`](crate::lock::Locks::close), it returns at once.
     ///
     /// # Cancel safety
     ///
@@ -107,7 +107,7 @@ impl Guard {
 
     /// Releases the lock. Returns true if it was held without interruption until now.
     ///
-    /// A [superseded](crate::LockOptions::holder) guard releases nothing, and returns false.
+    /// A [superseded](crate::lock::LockOptions::holder) guard releases nothing, and returns false.
     ///
     /// # Errors
     ///
@@ -130,9 +130,9 @@ impl Guard {
     /// Stops the renewals without releasing the lock, and returns the token.
     ///
     /// The lock outlives the guard and the process, until its TTL has passed since the last renewal
-    /// or its lease ends. Any client can [renew](crate::Locks::renew) or
-    /// [release](crate::Locks::release_token) it with the token, or get a new guard with the name
-    /// of its [holder](crate::LockOptions::holder).
+    /// or its lease ends. Any client can [renew](crate::lock::Locks::renew) or
+    /// [release](crate::lock::Locks::release_token) it with the token, or get a new guard with the name
+    /// of its [holder](crate::lock::LockOptions::holder).
     pub fn detach(self) -> u64 {
         self.detach_shared()
     }

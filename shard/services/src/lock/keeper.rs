@@ -14,13 +14,13 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::ending::Ending;
-use crate::guard::{End, Grant, ReleaseResponder};
-use crate::protocol::Target;
-use crate::request::CALL_TIMEOUT;
-use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::tracker::Task;
-use crate::{Guard, protocol};
+use crate::lock::ending::Ending;
+use crate::lock::guard::{End, Grant, ReleaseResponder};
+use crate::lock::protocol::Target;
+use crate::lock::request::CALL_TIMEOUT;
+use crate::lock::retry::{REQUEST_TIMEOUT, RETRY_DELAY};
+use crate::lock::tracker::Task;
+use crate::lock::{Guard, protocol};
 
 /// The longest renewal interval. Bounds how late a holder with a long TTL notices a lost lock.
 const RENEW_MAX: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ pub(crate) struct Keeper {
     pub(crate) shard: ShardKey,
     /// A whole number of milliseconds.
     pub(crate) ttl: Duration,
-    /// See [`Locks::within`](crate::Locks::within).
+    /// See [`Locks::within`](crate::lock::Locks::within).
     pub(crate) within: Option<Duration>,
     /// The guard of the lease that the lock belongs to.
     pub(crate) lease: Option<Arc<Guard>>,

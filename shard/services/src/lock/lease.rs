@@ -7,12 +7,12 @@ use quorate_replicator::ShardKey;
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
 use tokio::time::Instant;
 
-use crate::keeper::Subject;
-use crate::limits::MS_MAX;
-use crate::request::Request;
-use crate::row::{self, Leased};
-use crate::tracker::Identity;
-use crate::{Guard, LeaseInfo, LockError, LockOptions, Locks, protocol};
+use crate::lock::keeper::Subject;
+use crate::lock::limits::MS_MAX;
+use crate::lock::request::Request;
+use crate::lock::row::{self, Leased};
+use crate::lock::tracker::Identity;
+use crate::lock::{Guard, LeaseInfo, LockError, LockOptions, Locks, protocol};
 
 /// A lease in one namespace, kept alive in the background.
 ///
@@ -215,7 +215,7 @@ impl Locks {
 
     /// Lists the leases from id `from` on. [`find`](Self::find) lists the locks in one.
     ///
-    /// Returns at most `max` leases, capped at [`PAGE_LEASES_MAX`](crate::limits::PAGE_LEASES_MAX).
+    /// Returns at most `max` leases, capped at [`PAGE_LEASES_MAX`](crate::lock::limits::PAGE_LEASES_MAX).
     /// If the page is full, there may be more.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 //! No node proposes such a batch, but old logs and backups hold them. Their replies are hashed, so
 //! these rules must not change.
 
-/// A new holder or waiter has no [details](crate::row::Details).
+/// A new holder or waiter has no [details](crate::lock::row::Details).
 pub(crate) const fn lacks_details(protocol: u8) -> bool {
     protocol < 3
 }

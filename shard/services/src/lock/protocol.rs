@@ -22,10 +22,10 @@
 //! | [`LEASES`] (query) | from which id, how many | a page of [`LeaseInfo`]s |
 //!
 //! [`RELEASE`], [`LEAVE`] and [`REVOKE_LEASE`] also end a claim or lease that a client has resumed
-//! since they were sent. [`Locks`](crate::Locks) avoids that with a private operation of kind 218.
+//! since they were sent. [`Locks`](crate::lock::Locks) avoids that with a private operation of kind 218.
 //!
-//! [`LockFilter`]: crate::LockFilter
-//! [`LockStatistics`]: crate::LockStatistics
+//! [`LockFilter`]: crate::lock::LockFilter
+//! [`LockStatistics`]: crate::lock::LockStatistics
 
 use quorate_replicator::LogTime;
 use serde::{Deserialize, Serialize};
@@ -151,7 +151,7 @@ pub enum Acquired {
         /// Milliseconds until the lock expires, unless its holder renews or releases it.
         left_ms: u64,
     },
-    /// Another holder has the lock, and the queue is at its [limit](crate::limits::WAITERS_MAX).
+    /// Another holder has the lock, and the queue is at its [limit](crate::lock::limits::WAITERS_MAX).
     QueueFull,
 }
 

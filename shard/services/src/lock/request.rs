@@ -9,8 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use crate::LockError;
-use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
+use crate::lock::LockError;
+use crate::lock::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
 
 /// The default timeout of a call that retries. It is longer than an election.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,9 +6,9 @@ use quorate_replicator::LogTime;
 use quorate_shard::{Refusal, RowView, envelope};
 use serde::{Deserialize, Serialize};
 
-use crate::Lock;
-use crate::limits::{HOLDER_BYTES_MAX, METADATA_BYTES_MAX, MS_MAX, NAME_BYTES_MAX};
-use crate::statistics::Counters;
+use crate::lock::Lock;
+use crate::lock::limits::{HOLDER_BYTES_MAX, METADATA_BYTES_MAX, MS_MAX, NAME_BYTES_MAX};
+use crate::lock::statistics::Counters;
 
 /// [`Held`] rows, keyed by lock name. A row is due when the lock expires.
 pub(crate) const LOCKS: u8 = 20;
@@ -16,7 +16,7 @@ pub(crate) const LOCKS: u8 = 20;
 /// [`Waiting`] rows, keyed by lock, priority and arrival. A row is due when its waiter times out.
 pub(crate) const QUEUE: u8 = 21;
 
-/// One row of [counters](crate::statistics::Counters), with an empty key.
+/// One row of [counters](crate::lock::statistics::Counters), with an empty key.
 pub(crate) const COUNTERS: u8 = 26;
 
 /// [`Leased`] rows, keyed by id. A row is due when the lease expires.
@@ -25,7 +25,7 @@ pub(crate) const LEASES: u8 = 27;
 /// Empty rows, keyed by a lease's id and by the table and key of a holder or waiter in that lease.
 pub(crate) const CLAIMS: u8 = 28;
 
-/// The ids of the intents to [end](crate::protocol::END) a claim or a lease. A row is due when its
+/// The ids of the intents to [end](crate::lock::protocol::END) a claim or a lease. A row is due when its
 /// client has not confirmed it in time.
 pub(crate) const INTENTS: u8 = 29;
 

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// The claims of a [`Locks`](crate::Locks) and its clones.
+/// The claims of a [`Locks`](crate::lock::Locks) and its clones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tracker {
     tasks: watch::Sender<Tasks>,

@@ -8,7 +8,7 @@ use quorate_shard::kv::{ReadOptions, WaitingQuery};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::protocol;
+use crate::lock::protocol;
 
 /// How long a node holds one query. Bounds how late an observer notices that its node is cut off.
 const WAIT: Duration = Duration::from_secs(5);

@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::legacy;
-use crate::types::Types;
+use crate::state::legacy;
+use crate::state::types::Types;
 
 /// The longest pause is well below the timeout of a command, which may wait for the activation.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_secs(1));

@@ -16,8 +16,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 
-use crate::place::Place;
-use crate::untyped::Untyped;
+use crate::state::place::Place;
+use crate::state::untyped::Untyped;
 
 /// Returns the encoded command in a payload, if it has one of the wanted kind.
 pub(crate) type Select = fn(&[u8]) -> Option<&[u8]>;

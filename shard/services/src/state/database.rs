@@ -14,7 +14,7 @@ mod readers;
 mod stored_guards;
 mod wire;
 
-pub use crate::commands::{AppliedCommand, Commands};
+pub use crate::state::commands::{AppliedCommand, Commands};
 pub use contract::{Database, Result, Snapshot};
 pub use handle::Handle;
 #[doc(hidden)]

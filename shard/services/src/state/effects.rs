@@ -13,7 +13,6 @@ mod turn;
 use std::pin::pin;
 use std::sync::Arc;
 
-use quorate_lock::Locks;
 use quorate_replicator::{Error, ErrorKind};
 use quorate_shard::Kv;
 use quorate_shard::state::{Emits, wire};
@@ -23,7 +22,8 @@ use self::election::Election;
 use self::handler::{Effect, EffectHandler, Running};
 use self::scheduler::Scheduler;
 use self::turn::Handle;
-use crate::untyped::Untyped;
+use crate::lock::Locks;
+use crate::state::untyped::Untyped;
 
 /// Calls `handler` with the effects of `T` whenever this process is elected. Passes a persistent
 /// failure to `report`, and `None` once the failure is over. Returns when the node or client has

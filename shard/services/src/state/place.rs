@@ -4,8 +4,8 @@
 use quorate_replicator::{Cursor, Error, ErrorKind, GroupId, Scope};
 use quorate_shard::kv::ReadOptions;
 
-use crate::retries::retry_read;
-use crate::untyped::Untyped;
+use crate::state::retries::retry_read;
+use crate::state::untyped::Untyped;
 
 pub(crate) struct Place {
     value: Untyped,

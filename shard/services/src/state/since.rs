@@ -11,8 +11,8 @@ use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::Replicated;
 use tokio::time::Instant;
 
-use crate::retries::{Retries, retry_read};
-use crate::untyped::not_active_error;
+use crate::state::retries::{Retries, retry_read};
+use crate::state::untyped::not_active_error;
 
 /// The newest version of a type that a handle, or one of its clones, has seen active.
 #[derive(Clone, Debug, Default)]

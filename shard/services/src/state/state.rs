@@ -13,11 +13,11 @@ use quorate_shard::{IdempotencyKey, Kv, Shards};
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use crate::commands::{Commands, Select, cursor_after};
-use crate::place::Place;
-use crate::retries::in_time;
-use crate::since::ActiveVersion;
-use crate::untyped::Untyped;
+use crate::state::commands::{Commands, Select, cursor_after};
+use crate::state::place::Place;
+use crate::state::retries::in_time;
+use crate::state::since::ActiveVersion;
+use crate::state::untyped::Untyped;
 
 /// The value of the type `T` in one namespace, on a node or through a client.
 ///

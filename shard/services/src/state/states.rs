@@ -9,8 +9,8 @@ use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::{Replicated, wire};
 
-use crate::State;
-use crate::retries::retry_read;
+use crate::state::State;
+use crate::state::retries::retry_read;
 
 /// Iterates over the namespaces that have a value of `T`, on a node or through a client.
 ///

@@ -16,13 +16,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use crate::adapter::adapt_unresolved;
-use crate::retries::{Retries, in_time, retry_read};
+use crate::state::adapter::adapt_unresolved;
+use crate::state::retries::{Retries, in_time, retry_read};
 
 /// How long a node holds one request for a change.
 const WAIT: Duration = Duration::from_secs(30);
 
-/// How long a namespace remembers a [key](crate::State::with_key).
+/// How long a namespace remembers a [key](crate::state::State::with_key).
 const KEY_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Makes the operation of an encoded command.
@@ -55,7 +55,7 @@ impl Operation<'_> {
     }
 }
 
-/// The counterpart of [`State`](crate::State) for gateways, which know a type only by its name.
+/// The counterpart of [`State`](crate::state::State) for gateways, which know a type only by its name.
 #[derive(Clone, Debug)]
 pub struct Untyped {
     pub(crate) kv: Kv,

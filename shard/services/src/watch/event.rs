@@ -3,9 +3,9 @@
 use quorate_replicator::ReadError;
 use quorate_shard::kv::Change;
 
-use crate::cursor::WatchCursor;
+use crate::watch::cursor::WatchCursor;
 
-/// An event of a [`Watch`](crate::Watch).
+/// An event of a [`Watch`](crate::watch::Watch).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WatchEvent {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_replicator::Bytes;
 use quorate_shard::kv::ReadOptions;
 
-use crate::cursor::WatchCursor;
+use crate::watch::cursor::WatchCursor;
 
 /// Which keys to watch, and from when. The default is all keys, from now on.
 #[derive(Clone, Debug)]

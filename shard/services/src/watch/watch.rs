@@ -12,10 +12,10 @@ use quorate_shard::kv::{Changes, KvReadError, LongPoll, ReadOptions, Reads};
 use quorate_shard::limits::KEY_BYTES_MAX;
 use tokio::time::{Instant, sleep_until};
 
-use crate::cursor::WatchCursor;
-use crate::error::WatchError;
-use crate::event::WatchEvent;
-use crate::options::WatchOptions;
+use crate::watch::cursor::WatchCursor;
+use crate::watch::error::WatchError;
+use crate::watch::event::WatchEvent;
+use crate::watch::options::WatchOptions;
 
 /// The consistency of a check. All watches of a node thus share one read barrier per second.
 const CHECK: Consistency = Consistency::Bounded(Duration::from_secs(1));

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_etcd::Etcd;
-use quorate_etcd::limits::{DEPTH_MAX, KEY_BYTES_MAX};
-use quorate_etcd::protocol::import::{IMPORT, Import};
-use quorate_etcd::protocol::{
-    self, Done, Events, Failure, Follow, KeyRange, KeyValue, Page, Place, Put, Range, Step,
-    Summary, Txn,
-};
 use quorate_replicator::{
     Batch, BatchFrame, Bytes, CheckpointReader, Frame, FrameId, GroupId, LogTime, Outcomes,
     RestoreError, SessionId, ShardKey, StateMachine, Timeline,
+};
+use quorate_services::etcd::Etcd;
+use quorate_services::etcd::limits::{DEPTH_MAX, KEY_BYTES_MAX};
+use quorate_services::etcd::protocol::import::{IMPORT, Import};
+use quorate_services::etcd::protocol::{
+    self, Done, Events, Failure, Follow, KeyRange, KeyValue, Page, Place, Put, Range, Step,
+    Summary, Txn,
 };
 use quorate_shard::envelope::Bounded;
 use quorate_shard::{Refusal, ShardMachine, Shards, envelope};

@@ -5,8 +5,6 @@ mod client;
 mod executor;
 mod fork;
 mod groups;
-#[path = "../../../store/tests/support/harness.rs"]
-mod harness;
 mod hostile;
 mod model;
 mod removal;

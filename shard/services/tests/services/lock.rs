@@ -3,8 +3,6 @@
 mod client;
 mod election;
 mod fork;
-#[path = "../../../store/tests/support/harness.rs"]
-mod harness;
 mod hostile;
 mod inspection;
 mod late;

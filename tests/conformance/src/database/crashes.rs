@@ -1,6 +1,6 @@
 //! The cases that crash a database.
 
-use quorate_state::database::{Database, Result};
+use quorate_services::state::database::{Database, Result};
 use quorate_storage::Keep;
 
 use super::factory::DatabaseFactory;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_state::database::{Database, Result};
+use quorate_services::state::database::{Database, Result};
 use quorate_storage::SimDisk;
 
 /// Opens the database under test, and provides its workload.

@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use quorate_replicator::{GroupId, LogTime, Pair, Position, ShardKey};
+use quorate_services::state::database::{Context, Database, Result};
 use quorate_shard::state::wire::Encoding;
-use quorate_state::database::{Context, Database, Result};
 use quorate_storage::{Keep, SimDisk};
 use tempfile::TempDir;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use quorate_state::database::{Context, Database, Pair, Result, Snapshot};
+use quorate_services::state::database::{Context, Database, Pair, Result, Snapshot};
 use quorate_storage::{Disk, DiskFile, FileBackend, OpenMode, RealDisk};
 use redb::{
     Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,

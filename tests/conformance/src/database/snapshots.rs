@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use quorate_state::database::Database;
+use quorate_services::state::database::Database;
 use quorate_storage::Keep;
 
 use super::factory::DatabaseFactory;

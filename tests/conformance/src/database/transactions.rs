@@ -1,6 +1,6 @@
 //! The cases of commands, commits and queries.
 
-use quorate_state::database::Database as _;
+use quorate_services::state::database::Database as _;
 
 use super::factory::DatabaseFactory;
 use super::instance::{Instance, Place, case, ensure, records_at};

@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use quorate_events::{
+use quorate_replicator::ShardKey;
+use quorate_services::events::{
     Append, Appended, Archive, ArchivedStream, Archiver, Filter, GroupOptions, Head, Removed,
     Start, StorageError,
 };
-use quorate_replicator::ShardKey;
 use quorate_shard::Kv;
 use tokio::task::JoinSet;
 

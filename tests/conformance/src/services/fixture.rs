@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use quorate_events::EventStore;
-use quorate_lock::Locks;
 use quorate_replicator::ShardKey;
+use quorate_services::events::EventStore;
+use quorate_services::lock::Locks;
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 

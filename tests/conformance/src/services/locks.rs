@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use quorate_lock::protocol::{self, Acquired};
-use quorate_lock::{Guard, LockError, LockOptions};
+use quorate_services::lock::protocol::{self, Acquired};
+use quorate_services::lock::{Guard, LockError, LockOptions};
 use quorate_shard::Kv;
 use tokio::task::{JoinHandle, JoinSet};
 

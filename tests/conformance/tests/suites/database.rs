@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_conformance::DatabaseFactory;
 use quorate_conformance::database::{CASES, Disk, Redb, RedbCommand, RedbQuery, SimDisk, database};
 use quorate_host_core::panic_message;
-use quorate_state::database::{Context, Database, Pair, Result, Snapshot};
+use quorate_services::state::database::{Context, Database, Pair, Result, Snapshot};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {

@@ -109,8 +109,10 @@ impl Run {
         let (node, outside) = (self.cluster.node(id), Arc::clone(&self.outside));
         let handler = WithCommand::<Jobs>::new(move |it| handle(Arc::clone(&outside), it));
         let handles = (node.kv().clone(), node.locks().clone());
-        self.runners
-            .insert(id, tokio::spawn(quorate_state::run_effects::<Jobs>(handles, handler, drop)));
+        self.runners.insert(
+            id,
+            tokio::spawn(quorate_services::state::run_effects::<Jobs>(handles, handler, drop)),
+        );
     }
 
     fn expect_new_runner(&self) {

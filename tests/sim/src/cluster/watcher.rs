@@ -12,8 +12,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use quorate_replicator::{ReadError, ShardKey};
+use quorate_services::watch::WatchCursor;
 use quorate_shard::kv::{Changes, Local};
-use quorate_watch::WatchCursor;
 
 use super::machine::Machine;
 use crate::checker::{Checker, ModelChange};

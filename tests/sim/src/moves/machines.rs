@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_events::Events;
-use quorate_lock::LockExtension;
 use quorate_replicator::{
     Frame, FrameId, GroupId, Route, Router, SessionId, ShardKey, StateMachine,
 };
+use quorate_services::events::Events;
+use quorate_services::lock::LockExtension;
 use quorate_shard::kv::Op;
 use quorate_shard::{ColdLimits, Shards, ShardsBuilder};
 

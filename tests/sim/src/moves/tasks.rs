@@ -85,12 +85,12 @@ fn operation(rng: &mut fastrand::Rng, unique: &str) -> Bytes {
         5 => put(None, Some(Condition::Missing)),
         6 => {
             let acquire = ("lock", unique, 100 + ms, ms, 0, "");
-            envelope::encode_op(quorate_lock::protocol::ACQUIRE, &acquire)
+            envelope::encode_op(quorate_services::lock::protocol::ACQUIRE, &acquire)
         }
         _ => {
             let (events, labels) = ([Bytes::from(value)], Vec::<(&str, &str)>::new());
             let append = ("stream", None::<u64>, &events[..], Some(unique), labels);
-            envelope::encode_op(quorate_events::protocol::APPEND, &append)
+            envelope::encode_op(quorate_services::events::protocol::APPEND, &append)
         }
     }
 }

@@ -5,10 +5,10 @@ mod model;
 mod watcher;
 
 use bytes::Bytes;
-use quorate_etcd::protocol::{
+use quorate_replicator::FrameId;
+use quorate_services::etcd::protocol::{
     self, Done, Events, Failure, Follow, Lease, Page, Place, Summary, Txn,
 };
-use quorate_replicator::FrameId;
 use quorate_shard::{Refusal, Shards, envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -129,10 +129,10 @@ fn query(node: &Shards, kind: u16, body: &impl Serialize) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use quorate_etcd::Etcd;
     use quorate_replicator::{
         Batch, BatchFrame, Frame, GroupId, LogTime, Outcomes, SessionId, StateMachine as _,
     };
+    use quorate_services::etcd::Etcd;
 
     use super::*;
     use crate::services::replay::Replay;

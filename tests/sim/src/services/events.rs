@@ -8,8 +8,8 @@ mod queries;
 mod stream;
 
 use bytes::Bytes;
-use quorate_events::{History, protocol};
 use quorate_replicator::FrameId;
+use quorate_services::events::{History, protocol};
 use quorate_shard::Shards;
 
 use super::replay::{Model, Step};

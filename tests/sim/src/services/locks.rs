@@ -6,8 +6,8 @@ mod observer;
 mod queries;
 
 use bytes::Bytes;
-use quorate_lock::protocol::{self, Acquired};
 use quorate_replicator::{FrameId, LogTime};
+use quorate_services::lock::protocol::{self, Acquired};
 use quorate_shard::Shards;
 
 use super::replay::{Model, Step};

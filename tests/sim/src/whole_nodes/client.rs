@@ -7,10 +7,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::own_disk::{Answer, Readers};
 use quorate_replicator::{Backend, Consistency, Error, GroupId, ReadError, ShardKey};
+use quorate_services::state::State;
+use quorate_services::state::database::{Handle, Link, Queries};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
-use quorate_state::State;
-use quorate_state::database::{Handle, Link, Queries};
 use tokio::time::sleep;
 
 use super::database::{LedgerDatabase, ledger_of};

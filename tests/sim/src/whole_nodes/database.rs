@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorate_conformance::database::{Redb, RedbCommand, RedbQuery};
 use quorate_replicator::GroupId;
-use quorate_state::database::{Context, Database, Pair, Result, Snapshot};
+use quorate_services::state::database::{Context, Database, Pair, Result, Snapshot};
 use quorate_storage::{Disk as _, Keep, SimDisk};
 
 use super::ledger::{Command, Ledger, Program, planned_panic};

@@ -17,7 +17,7 @@ pub enum Failure {
     LeaseNotFound = 243,
     /// The lease exists already.
     LeaseExists = 244,
-    /// The TTL exceeds [`TTL_MAX`](crate::limits::TTL_MAX).
+    /// The TTL exceeds [`TTL_MAX`](crate::etcd::limits::TTL_MAX).
     TtlTooLarge = 245,
     /// Other operations of the same batch have examined too many rows. A retry may succeed.
     Busy = 246,

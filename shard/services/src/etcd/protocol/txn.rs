@@ -6,7 +6,7 @@ use quorate_shard::envelope::Bounded;
 use serde::{Deserialize, Serialize};
 
 use super::range::{KeyRange, KeyValue, Page, Range};
-use crate::limits::LIST_MAX;
+use crate::etcd::limits::LIST_MAX;
 
 /// Steps that happen together, in one revision.
 ///

@@ -2,8 +2,8 @@
 
 use quorate_shard::{ShardContext, Update};
 
-use crate::row::COUNTERS;
-use crate::statistics::Counters;
+use crate::lock::row::COUNTERS;
+use crate::lock::statistics::Counters;
 
 /// Changes the counters. Call it after all other writes, whose room it could otherwise take.
 pub(super) fn update(context: &mut ShardContext<'_>, change: impl FnOnce(&mut Counters)) {

@@ -1,11 +1,11 @@
-//! The operation [`END`](crate::protocol::END), which first records an *intent* to end a claim or
+//! The operation [`END`](crate::lock::protocol::END), which first records an *intent* to end a claim or
 //! lease, and ends it once the client confirms that intent.
 
 use quorate_shard::{Refusal, ShardContext};
 
-use crate::extension::{leases, locks};
-use crate::protocol::{Progress, Target};
-use crate::row::{self, INTENTS};
+use crate::lock::extension::{leases, locks};
+use crate::lock::protocol::{Progress, Target};
+use crate::lock::row::{self, INTENTS};
 
 /// How long an intent remains. A client that confirms it later gets a new one.
 const INTENT_MS: u64 = 60_000;

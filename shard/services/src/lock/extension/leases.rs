@@ -7,9 +7,9 @@ use std::ops::Bound;
 use quorate_replicator::{LogTime, planted};
 use quorate_shard::{Refusal, ShardContext};
 
-use crate::extension::locks;
-use crate::protocol::Acquired;
-use crate::row::{self, CLAIMS, Details, Held, LEASES, LOCKS, Leased, QUEUE, Waiting};
+use crate::lock::extension::locks;
+use crate::lock::protocol::Acquired;
+use crate::lock::row::{self, CLAIMS, Details, Held, LEASES, LOCKS, Leased, QUEUE, Waiting};
 
 /// Creates a lease and returns its id, which is the operation's revision.
 pub(super) fn grant(context: &mut ShardContext<'_>, lease: Leased<'_>) -> Result<u64, Refusal> {

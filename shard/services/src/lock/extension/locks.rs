@@ -5,11 +5,11 @@ use std::ops::Bound;
 use quorate_replicator::{LogTime, planted};
 use quorate_shard::{Refusal, ShardContext, Update, envelope};
 
-use crate::extension::counters;
-use crate::legacy;
-use crate::limits::{LEASE_CLAIMS_MAX, WAITERS_MAX};
-use crate::protocol::{Acquired, OTHER_LEASE};
-use crate::row::{self, CLAIMS, Details, Held, LOCKS, QUEUE, Waiting};
+use crate::lock::extension::counters;
+use crate::lock::legacy;
+use crate::lock::limits::{LEASE_CLAIMS_MAX, WAITERS_MAX};
+use crate::lock::protocol::{Acquired, OTHER_LEASE};
+use crate::lock::row::{self, CLAIMS, Details, Held, LOCKS, QUEUE, Waiting};
 
 /// Returns the row of a lock, and its deadline.
 pub(super) fn row_of<'a>(

@@ -5,11 +5,13 @@ use std::ops::Bound;
 use quorate_replicator::LogTime;
 use quorate_shard::{Awaited, Refusal, RowView, ShardView, envelope};
 
-use crate::limits::{PAGE_LEASES_MAX, PAGE_LOCKS_MAX};
-use crate::protocol::{self, Leader, LeaseInfo, Lock, LockInfo, LockPage, Waiter, WaiterInfo};
-use crate::row::{self, CLAIMS, COUNTERS, Held, LEASES, LOCKS, Leased, QUEUE, Waiting};
-use crate::statistics::Counters;
-use crate::{LockFilter, LockStatistics};
+use crate::lock::limits::{PAGE_LEASES_MAX, PAGE_LOCKS_MAX};
+use crate::lock::protocol::{
+    self, Leader, LeaseInfo, Lock, LockInfo, LockPage, Waiter, WaiterInfo,
+};
+use crate::lock::row::{self, CLAIMS, COUNTERS, Held, LEASES, LOCKS, Leased, QUEUE, Waiting};
+use crate::lock::statistics::Counters;
+use crate::lock::{LockFilter, LockStatistics};
 
 /// A search ends after this many locks, so that a rare match does not block the shard for long.
 const PAGE_EXAMINED_MAX: usize = 8 * PAGE_LOCKS_MAX;

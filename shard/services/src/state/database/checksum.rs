@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use quorate_replicator::{Bytes, Pair};
 
-use crate::legacy;
+use crate::state::legacy;
 
 /// The key of the record with the checksum. It is stored, and must not change.
 const KEY: &[u8] = b"c";

@@ -22,12 +22,12 @@ use super::contract::Database;
 use super::outline::Outline;
 use super::queries::Queries;
 use super::wire::{WITH_POSITION, body, payload};
-use crate::adapter::adapt_unresolved;
-use crate::commands::{Commands, cursor_after};
-use crate::retries::{Retries, retry_read};
-use crate::since::ActiveVersion;
-use crate::state::decode_answer;
-use crate::untyped::{Untyped, not_active_error, with_size_hint};
+use crate::state::adapter::adapt_unresolved;
+use crate::state::commands::{Commands, cursor_after};
+use crate::state::retries::{Retries, retry_read};
+use crate::state::since::ActiveVersion;
+use crate::state::state::decode_answer;
+use crate::state::untyped::{Untyped, not_active_error, with_size_hint};
 
 /// How the handles of a node or a client reach the databases.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ use super::outline::Outline;
 use super::readers::{GroupReaders, Slot};
 use super::stored_guards::StoredGuards;
 use super::wire::decode_body;
-use crate::verifier::VERIFIER;
+use crate::state::verifier::VERIFIER;
 
 const UNOPENED: &str = "this driver does not open databases; use one that has an engine";
 

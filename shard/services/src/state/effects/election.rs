@@ -9,7 +9,6 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_lock::{Guard, LockOptions, Locks};
 use quorate_replicator::{Backoff, Consistency, Error, ErrorKind, GroupId, Position, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
@@ -17,7 +16,8 @@ use quorate_shard::state::wire;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::untyped::Untyped;
+use crate::lock::{Guard, LockOptions, Locks};
+use crate::state::untyped::Untyped;
 
 /// Another process takes over this long after the running one has died.
 const TTL: Duration = Duration::from_secs(10);

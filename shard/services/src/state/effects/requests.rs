@@ -7,8 +7,8 @@ use quorate_shard::state::wire::{self, EffectId, Request};
 use quorate_shard::state::{Replicated, TypeStatus};
 use serde_bytes::Bytes as ByteString;
 
-use crate::types::named;
-use crate::untyped::Untyped;
+use crate::state::types::named;
+use crate::state::untyped::Untyped;
 
 impl Untyped {
     /// Returns the oldest waiting effects that follow `after`.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::election::{RETRY_PAUSE, Term};
 use super::turn::{Failure, Handle, Handled, Turn};
-use crate::untyped::Untyped;
+use crate::state::untyped::Untyped;
 
 /// The pauses between two looks at the outboxes.
 const IDLE: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::handler::{Command, Running};
-use crate::untyped::Untyped;
+use crate::state::untyped::Untyped;
 
 /// The length of a turn. No call starts later than this after the outbox was read, because an
 /// operator may have discarded its effect. The turn then removes the effects that have run.

@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use quorate_events::{
+use quorate_replicator::ShardKey;
+use quorate_services::events::{
     Append, Archive, ArchiveError, ArchivedStream, Archiver, Removed, StorageError,
 };
-use quorate_replicator::ShardKey;
 
-use crate::client::{LONG, done, open, reads};
+use crate::events::client::{LONG, done, open, reads};
 
 #[derive(Default)]
 struct InMemory {

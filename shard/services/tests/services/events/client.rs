@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_events::{Append, Appended, EventStore, Events, HistoryItem, Place, Saved};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{Driver as _, Durability, Env, MonotonicClock, NodeId, Session, ShardKey};
+use quorate_services::events::{Append, Appended, EventStore, Events, HistoryItem, Place, Saved};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
 use quorate_shard::{Extension, Kv, Shards, envelope};
 
-use crate::support::APPEND;
+use crate::events::support::APPEND;
 
 /// Longer than any test runs.
 pub(crate) const LONG: Duration = Duration::from_secs(600);

@@ -4,14 +4,14 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use quorate_events::{
+use quorate_replicator::ShardKey;
+use quorate_services::events::{
     Aggregate, Append, Changes, EventStore, ExecuteError, Executor, ExecutorOptions, MessagePack,
     Place, Saved,
 };
-use quorate_replicator::ShardKey;
 use serde::{Deserialize, Serialize};
 
-use crate::client::{done, open, reads};
+use crate::events::client::{done, open, reads};
 
 thread_local! {
     /// The number of events that were folded on this thread.

@@ -1,12 +1,12 @@
 //! Positions and cached states after a restore, and after the removal of their namespace.
 
 use bytes::Bytes;
-use quorate_events::protocol::Follow;
-use quorate_events::{Appended, Feed, Filter, Place, Removed, Saved};
+use quorate_services::events::protocol::Follow;
+use quorate_services::events::{Appended, Feed, Filter, Place, Removed, Saved};
 use quorate_shard::envelope;
 use serde::de::IgnoredAny;
 
-use crate::support::*;
+use crate::events::support::*;
 
 const NOW: u64 = 1_800_000_000;
 const REMOVE_NAMESPACE: u16 = 131;

@@ -1,15 +1,15 @@
 //! Consumer groups in the state machine.
 
 use bytes::Bytes;
-use quorate_events::limits::{GROUPS_MAX, PARTITIONS};
-use quorate_events::protocol::{
+use quorate_services::events::limits::{GROUPS_MAX, PARTITIONS};
+use quorate_services::events::protocol::{
     Assignment, GroupSync, NO_GROUP, OTHER_FILTER, SyncStep, partition,
 };
-use quorate_events::{ArchiveJob, Filter, Group, Place, Removed, Saved};
+use quorate_services::events::{ArchiveJob, Filter, Group, Place, Removed, Saved};
 use quorate_shard::kv::Op;
 use quorate_shard::{Limits, Refusal, envelope};
 
-use crate::support::*;
+use crate::events::support::*;
 
 fn sync(harness: &mut Harness, request: GroupSync) -> Result<Assignment, Refusal> {
     harness.call(SYNC_GROUP, &request)

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_events::protocol::Follow;
-use quorate_events::{ArchivedStream, Filter, Place};
+use quorate_services::events::protocol::Follow;
+use quorate_services::events::{ArchivedStream, Filter, Place};
 use quorate_shard::envelope;
 
-use crate::support::*;
+use crate::events::support::*;
 
 /// The number of operations, which precede the queries in [`good`].
 const OPERATIONS: usize = 16;

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_events::{
+use quorate_services::events::{
     Appended, Feed, Head, History, LabelValue, Page, PageToken, Place, Saved, Stream,
 };
 use serde::de::DeserializeOwned;
 
-use crate::support::*;
+use crate::events::support::*;
 
 /// Some names are prefixes of others, to catch index scans that overrun a name.
 const STREAMS: [&str; 4] = ["a", "ab", "b", "ü"];

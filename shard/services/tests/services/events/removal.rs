@@ -1,15 +1,15 @@
 //! Deleting streams and queueing them for the archive, in the state machine.
 
 use bytes::Bytes;
-use quorate_events::limits::{REMOVALS_KEPT, TRIM_EVENTS_MAX};
-use quorate_events::protocol::{CLOSED, DELETING, Follow, partition};
-use quorate_events::{
+use quorate_services::events::limits::{REMOVALS_KEPT, TRIM_EVENTS_MAX};
+use quorate_services::events::protocol::{CLOSED, DELETING, Follow, partition};
+use quorate_services::events::{
     Appended, ArchiveJob, ArchiveQueue, Feed, Filter, Head, History, Place, Removed, Saved,
 };
 use quorate_shard::kv::Op;
 use quorate_shard::{Limits, envelope};
 
-use crate::support::*;
+use crate::events::support::*;
 
 fn delete(harness: &mut Harness, stream: &str) -> Removed {
     harness.call(DELETE, &(stream, (), ())).unwrap()

@@ -1,14 +1,14 @@
 //! Each rule and each limit, one at a time.
 
 use bytes::Bytes;
-use quorate_events::limits::*;
-use quorate_events::{Appended, Feed, History, Page, Place, Saved, Stream};
 use quorate_replicator::limits::REPLY_KEPT_BYTES_MAX;
+use quorate_services::events::limits::*;
+use quorate_services::events::{Appended, Feed, History, Page, Place, Saved, Stream};
 use quorate_shard::kv::Op;
 use quorate_shard::limits::BATCH_REMOVALS_MAX;
 use quorate_shard::{Limits, Refusal, envelope};
 
-use crate::support::*;
+use crate::events::support::*;
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 

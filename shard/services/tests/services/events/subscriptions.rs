@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use quorate_events::protocol::{self, Follow};
-use quorate_events::{
+use quorate_replicator::ShardKey;
+use quorate_services::events::protocol::{self, Follow};
+use quorate_services::events::{
     Append, Batch, Consumer, EventStore, Filter, GroupOptions, Place, Start, SubscriptionError,
 };
-use quorate_replicator::ShardKey;
 use quorate_shard::envelope;
 use quorate_shard::kv::Op;
 
-use crate::client::{LONG, done, open, reads};
-use crate::support::harness;
+use crate::events::client::{LONG, done, open, reads};
+use crate::events::support::harness;
 
 async fn append(store: &EventStore, shard: &ShardKey, stream: &str) {
     done(store.append(shard, stream, None, &Append::default().event("")).await);

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use proptest::test_runner::Config as ProptestConfig;
 use quorate_conformance::budget;
-use quorate_events::protocol::{Follow, GroupSync, SyncStep};
-use quorate_events::{Appended, Event, Events, Feed, Filter, Place};
 use quorate_replicator::LogTime;
+use quorate_services::events::protocol::{Follow, GroupSync, SyncStep};
+use quorate_services::events::{Appended, Event, Events, Feed, Filter, Place};
 use quorate_shard::{Limits, Refusal, Shards, ShardsBuilder};
 
 pub(crate) use crate::harness::{Harness, open as read};

@@ -1,12 +1,12 @@
 //! Times and types in the state machine, and what clients of release a58d63e see of them.
 
 use bytes::Bytes;
-use quorate_events::limits::{PAGE_EXAMINED_MAX, TIME_MS_MAX};
-use quorate_events::{Appended, Filter, History, Place};
+use quorate_services::events::limits::{PAGE_EXAMINED_MAX, TIME_MS_MAX};
+use quorate_services::events::{Appended, Filter, History, Place};
 use quorate_shard::{Refusal, envelope};
 use serde::Deserialize;
 
-use crate::support::*;
+use crate::events::support::*;
 
 fn append(
     harness: &mut Harness,

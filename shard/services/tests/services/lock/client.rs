@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_lock::{LockError, LockOptions};
+use quorate_services::lock::{LockError, LockOptions};
 use quorate_shard::kv::{KvError, ReadOptions};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{Delivery, clients, shard};
+use crate::lock::support::{Delivery, clients, shard};
 
 const TTL: Duration = Duration::from_secs(1);
 

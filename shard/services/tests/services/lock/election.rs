@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_lock::{LockOptions, Observer};
+use quorate_services::lock::{LockOptions, Observer};
 use quorate_shard::kv::ReadOptions;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{Delivery, clients, shard};
+use crate::lock::support::{Delivery, clients, shard};
 
 /// Shorter than any interval at which a client repeats a query.
 const AT_ONCE: Duration = Duration::from_millis(10);

@@ -1,8 +1,8 @@
 //! Tokens and leases after a restore or a recovery, and after the removal of their namespace.
 
-use quorate_lock::protocol::{self, Acquired};
+use quorate_services::lock::protocol::{self, Acquired};
 
-use crate::support::{builder, harness};
+use crate::lock::support::{builder, harness};
 
 const NOW: u64 = 1_800_000_000;
 const REMOVE_NAMESPACE: u16 = 131;

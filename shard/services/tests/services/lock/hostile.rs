@@ -1,10 +1,10 @@
 //! Malformed payloads and checkpoint rows.
 
 use proptest::prelude::*;
-use quorate_lock::{LockExtension, protocol};
+use quorate_services::lock::{LockExtension, protocol};
 use quorate_shard::{Extension, Refusal, envelope};
 
-use crate::support::harness;
+use crate::lock::support::harness;
 
 #[test]
 fn bodies_of_another_kind_are_refused() {
@@ -74,7 +74,7 @@ proptest! {
         let mut harness = harness();
         harness.acquire("one", 100, 0);
         let payload = [&[envelope::VERSION][..], &kind.to_le_bytes(), &body].concat();
-        prop_assert!(harness.shards.query(&crate::support::shard(), &payload).is_ok());
+        prop_assert!(harness.shards.query(&crate::lock::support::shard(), &payload).is_ok());
         let request = (&texts[0], &texts[1], numbers[0], numbers[1], priority, "");
         let ops = vec![payload.into(), envelope::encode_op(protocol::ACQUIRE, &request)];
         for answer in harness.batch(5, ops) {

@@ -1,12 +1,11 @@
 //! Searches, times and statistics.
 
-use quorate_lock::limits::{METADATA_BYTES_MAX, WAITERS_MAX};
-use quorate_lock::protocol;
-use quorate_lock::{LockFilter, LockPage};
 use quorate_replicator::LogTime;
+use quorate_services::lock::limits::{METADATA_BYTES_MAX, WAITERS_MAX};
+use quorate_services::lock::{LockFilter, LockPage, protocol};
 use quorate_shard::envelope;
 
-use crate::support::{Harness, builder, harness, shard};
+use crate::lock::support::{Harness, builder, harness, shard};
 
 fn request(harness: &mut Harness, name: &str, holder: &str, ttl_ms: u64, metadata: &str) {
     let body = (name, holder, ttl_ms, 1000, 0, metadata);

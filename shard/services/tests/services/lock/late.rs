@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_lock::{LockError, LockOptions, Locks, protocol};
+use quorate_services::lock::{LockError, LockOptions, Locks, protocol};
 use quorate_shard::kv::ReadOptions;
 use tokio::time::timeout;
 
-use crate::support::{Delivery, Link, builder, clients, shard};
+use crate::lock::support::{Delivery, Link, builder, clients, shard};
 
 const TTL: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_secs(30);

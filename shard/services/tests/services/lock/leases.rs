@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use quorate_lock::limits::LEASE_CLAIMS_MAX;
-use quorate_lock::protocol::{self, Acquired};
-use quorate_lock::{LeaseInfo, Lock, LockError, LockFilter, LockOptions, LockPage};
+use quorate_services::lock::limits::LEASE_CLAIMS_MAX;
+use quorate_services::lock::protocol::{self, Acquired};
+use quorate_services::lock::{LeaseInfo, Lock, LockError, LockFilter, LockOptions, LockPage};
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::{Refusal, envelope};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{Delivery, Harness, builder, cases, clients, harness, shard};
+use crate::lock::support::{Delivery, Harness, builder, cases, clients, harness, shard};
 
 const TTL: Duration = Duration::from_secs(1);
 

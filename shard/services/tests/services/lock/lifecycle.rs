@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_lock::{LockError, LockOptions};
 use quorate_replicator::{ProposeError, SessionError};
+use quorate_services::lock::{LockError, LockOptions};
 use quorate_shard::kv::{KvError, ReadOptions};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{Delivery, clients, shard};
+use crate::lock::support::{Delivery, clients, shard};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,13 +1,13 @@
 //! The rules of the state machine, one at a time.
 
-use quorate_lock::limits::{MS_MAX, NAME_BYTES_MAX, PAGE_LOCKS_MAX, WAITERS_MAX};
-use quorate_lock::protocol::{self, Acquired};
-use quorate_lock::{Lock, Waiter};
+use quorate_services::lock::limits::{MS_MAX, NAME_BYTES_MAX, PAGE_LOCKS_MAX, WAITERS_MAX};
+use quorate_services::lock::protocol::{self, Acquired};
+use quorate_services::lock::{Lock, Waiter};
 use quorate_shard::kv::{Op, Reply};
 use quorate_shard::limits::DUE_MAX;
 use quorate_shard::{Refusal, envelope};
 
-use crate::support::{builder, harness, harness_of};
+use crate::lock::support::{builder, harness, harness_of};
 
 fn waits(place: u32, left_ms: u64) -> Acquired {
     Acquired::Waiting { place, left_ms }

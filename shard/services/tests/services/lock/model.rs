@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 
 use proptest::prelude::*;
-use quorate_lock::protocol::{self, Acquired};
 use quorate_replicator::Bytes;
+use quorate_services::lock::protocol::{self, Acquired};
 use quorate_shard::envelope;
 
-use crate::support::{Harness, builder, cases, harness};
+use crate::lock::support::{Harness, builder, cases, harness};
 
 const HOLDERS: [&str; 4] = ["one", "two", "three", "four"];
 

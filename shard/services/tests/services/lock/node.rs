@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
-use quorate_lock::{LockOptions, Locks};
 use quorate_replicator::limits::SESSION_UNSETTLED_MAX;
 use quorate_replicator::{Backend, Driver, Durability, Env, MonotonicClock, NodeId, Session};
+use quorate_services::lock::{LockOptions, Locks};
 use quorate_shard::{Kv, Shards};
 
-use crate::support::{builder, shard};
+use crate::lock::support::{builder, shard};
 
 async fn open() -> (Arc<dyn Backend>, Shards) {
     let (machine, shards) = builder().build();

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_lock::{LockError, LockOptions};
+use quorate_services::lock::{LockError, LockOptions};
 use quorate_shard::kv::ReadOptions;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{Delivery, clients, shard};
+use crate::lock::support::{Delivery, clients, shard};
 
 const TTL: Duration = Duration::from_secs(1);
 

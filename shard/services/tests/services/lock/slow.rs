@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_lock::LockOptions;
+use quorate_services::lock::LockOptions;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{Delivery, clients, shard};
+use crate::lock::support::{Delivery, clients, shard};
 
 const TTL: Duration = Duration::from_secs(10);
 

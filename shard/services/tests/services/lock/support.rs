@@ -9,12 +9,12 @@ use async_trait::async_trait;
 use proptest::test_runner::Config as ProptestConfig;
 use quorate_conformance::budget;
 use quorate_conformance::fake::{FakeReplicator, Script};
-use quorate_lock::protocol::{self, Acquired};
-use quorate_lock::{LockExtension, LockStatistics, Locks};
 use quorate_replicator::{
     Backend, Bytes, Commit, Decision, Durability, Frame, FrameId, FrameRole, GroupStatus, Health,
     NodeId, Position, ProposeError, Reply, Resource, Role, Session, ShardKey, Status,
 };
+use quorate_services::lock::protocol::{self, Acquired};
+use quorate_services::lock::{LockExtension, LockStatistics, Locks};
 use quorate_shard::{Kv, ShardView, Shards, ShardsBuilder, envelope};
 use tokio::time::{Instant, sleep};
 

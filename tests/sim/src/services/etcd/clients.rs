@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
-use quorate_etcd::protocol::{self, Compare, KeyRange, Put, Range, SortBy, Step, Target, Txn};
 use quorate_replicator::FrameId;
+use quorate_services::etcd::protocol::{
+    self, Compare, KeyRange, Put, Range, SortBy, Step, Target, Txn,
+};
 use quorate_shard::envelope::encode_op;
 
 use super::model::EtcdModel;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_etcd::protocol::{
+use quorate_services::etcd::protocol::{
     Compare, Done, Event, Events, Failure, Follow, KeyRange, KeyValue, Page, Place, Range, SortBy,
     Step, Target, Txn,
 };

@@ -1,7 +1,7 @@
 //! A watcher of all keys. It must get each revision once and in order, or learn of a compaction.
 
 use bytes::Bytes;
-use quorate_etcd::protocol::{self, Events, Follow, KeyRange, Place};
+use quorate_services::etcd::protocol::{self, Events, Follow, KeyRange, Place};
 use quorate_shard::envelope;
 
 use super::model::EtcdModel;

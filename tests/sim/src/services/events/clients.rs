@@ -1,10 +1,10 @@
 //! The operations of writers, archivers and members of a consumer group on a few streams.
 
 use bytes::Bytes;
-use quorate_events::limits::{APPEND_EVENTS_MAX, LEASE_MS_MIN};
-use quorate_events::protocol::{self, GroupSync, SyncStep};
-use quorate_events::{ArchiveJob, Filter, Place};
 use quorate_replicator::FrameId;
+use quorate_services::events::limits::{APPEND_EVENTS_MAX, LEASE_MS_MIN};
+use quorate_services::events::protocol::{self, GroupSync, SyncStep};
+use quorate_services::events::{ArchiveJob, Filter, Place};
 use quorate_shard::envelope::encode_op;
 
 use super::model::EventModel;

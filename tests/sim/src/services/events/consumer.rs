@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
-use quorate_events::protocol::{self, Follow};
-use quorate_events::{Feed, Filter, Place};
+use quorate_services::events::protocol::{self, Follow};
+use quorate_services::events::{Feed, Filter, Place};
 use quorate_shard::envelope;
 
 use super::clients;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_events::limits::PARTITIONS;
-use quorate_events::protocol::{self, Assignment, GroupSync, SyncStep};
-use quorate_events::{Filter, Place};
+use quorate_services::events::limits::PARTITIONS;
+use quorate_services::events::protocol::{self, Assignment, GroupSync, SyncStep};
+use quorate_services::events::{Filter, Place};
 
 use super::stream::selects_stream;
 use crate::services::replay::Step;

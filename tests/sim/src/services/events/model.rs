@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_events::limits::TRIM_EVENTS_MAX;
-use quorate_events::protocol::{Assignment, GroupSync, SyncStep};
-use quorate_events::{Appended, ArchiveJob, Place, Removed, Saved};
+use quorate_services::events::limits::TRIM_EVENTS_MAX;
+use quorate_services::events::protocol::{Assignment, GroupSync, SyncStep};
+use quorate_services::events::{Appended, ArchiveJob, Place, Removed, Saved};
 
 use super::group::Group;
 use super::stream::{Event, Job, Status, Stream, end_of};

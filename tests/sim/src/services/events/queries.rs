@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_events::limits::PAGE_ITEMS_MAX;
-use quorate_events::protocol::{self, Follow};
-use quorate_events::{ArchiveQueue, Feed, Group, Head, History, LabelValue, Page};
+use quorate_services::events::limits::PAGE_ITEMS_MAX;
+use quorate_services::events::protocol::{self, Follow};
+use quorate_services::events::{ArchiveQueue, Feed, Group, Head, History, LabelValue, Page};
 use quorate_shard::{Shards, envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -77,7 +77,7 @@ fn compare_stream(model: &EventModel, node: &Shards, rng: &mut fastrand::Rng) ->
 
 fn compare_list(model: &EventModel, node: &Shards, rng: &mut fastrand::Rng) -> Checked {
     let mut expected: Vec<_> = model.streams.iter().filter(|(_, it)| it.exists()).collect();
-    let found: Page<quorate_events::Stream> = match rng.u8(..4) {
+    let found: Page<quorate_services::events::Stream> = match rng.u8(..4) {
         0 => {
             expected.retain(|(name, _)| name.starts_with(PREFIX));
             ask_as(node, true, protocol::BY_PREFIX, &(PREFIX, ALL))?

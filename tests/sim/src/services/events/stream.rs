@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_events::{Filter, Place};
+use quorate_services::events::{Filter, Place};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Event {
@@ -15,7 +15,7 @@ pub(super) struct Event {
 
 impl Event {
     /// Converts an event that a node has returned.
-    pub(super) fn of(event: &quorate_events::Event) -> Self {
+    pub(super) fn of(event: &quorate_services::events::Event) -> Self {
         let (data, event_type) = (event.data.clone(), event.event_type.clone());
         Self { place: event.place(), data, time_ms: event.time_ms, event_type }
     }

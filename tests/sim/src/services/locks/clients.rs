@@ -1,8 +1,8 @@
 //! The operations of clients that contend for a few locks.
 
 use bytes::Bytes;
-use quorate_lock::protocol;
 use quorate_replicator::FrameId;
+use quorate_services::lock::protocol;
 use quorate_shard::envelope::encode_op;
 
 use super::model::LockModel;

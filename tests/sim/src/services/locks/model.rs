@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_lock::protocol::Acquired;
+use quorate_services::lock::protocol::Acquired;
 
 use crate::services::replay::Step;
 use crate::violation::{Checked, violation};

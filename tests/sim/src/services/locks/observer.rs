@@ -1,7 +1,7 @@
 //! A client that observes an election.
 
 use bytes::Bytes;
-use quorate_lock::{Leader, protocol};
+use quorate_services::lock::{Leader, protocol};
 use quorate_shard::envelope;
 
 use super::clients::NAMES;

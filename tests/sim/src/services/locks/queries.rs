@@ -1,8 +1,9 @@
 //! Compares a node's answers to the queries about locks with the model.
 
-use quorate_lock::protocol;
-use quorate_lock::{Leader, LeaseInfo, Lock, LockFilter, LockPage, LockStatistics, Waiter};
 use quorate_replicator::LogTime;
+use quorate_services::lock::{
+    Leader, LeaseInfo, Lock, LockFilter, LockPage, LockStatistics, Waiter, protocol,
+};
 use quorate_shard::Shards;
 
 use super::clients::{HOLDERS, NAMES};
