@@ -8,7 +8,7 @@
 use async_trait::async_trait;
 use quorate::ShardKey;
 use quorate::events::{Archive, ArchivedStream, StorageError};
-use quorate_objects::Store;
+use quorate_backup::objects::Store;
 
 use crate::exit::Failure;
 

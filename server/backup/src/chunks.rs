@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use futures_util::{Stream, StreamExt as _, stream};
 use quorate::{BackupChunk, BackupPart, GroupId};
-use quorate_objects::{Store, StoreError};
 use serde::{Deserialize, Serialize};
 
 use crate::error::BackupError;
+use crate::objects::{Store, StoreError};
 
 const FOLDER: &str = "chunks";
 

@@ -4,7 +4,6 @@ use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use quorate::{BackupHead, BackupRequest, BackupSource, Consistency, Replicator};
-use quorate_objects::StoreError;
 use tokio::task::{JoinError, JoinSet};
 
 use crate::chunks::{self, ChunkEntry, ChunkHash, TRANSFERS_MAX};
@@ -13,6 +12,7 @@ use crate::id::BackupId;
 use crate::info::BackupInfo;
 use crate::lease::{BACKUP, Lease};
 use crate::manifest::{MANIFEST_BYTES_MAX, Manifest};
+use crate::objects::StoreError;
 use crate::owner::Owner;
 use crate::repository::{self, Repository};
 

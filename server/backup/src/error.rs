@@ -1,7 +1,8 @@
 //! The errors of backups and restores.
 
 use quorate::{BackupSourceError, ErrorKind, NodeError, into_error};
-use quorate_objects::StoreError;
+
+use crate::objects::StoreError;
 
 /// Why an operation on backups failed.
 #[derive(Debug, thiserror::Error)]

@@ -14,6 +14,8 @@
 //! 3. A prune deletes nothing while a backup has a lease, and a backup waits for a prune.
 //! 4. All backups at a location belong to one timeline of one cluster.
 
+pub mod objects;
+
 mod chunks;
 mod create;
 mod error;
@@ -31,8 +33,8 @@ pub use create::{BackupOptions, Created};
 pub use error::BackupError;
 pub use id::{BackupId, BackupIdError};
 pub use info::BackupInfo;
+pub use objects::StoreError;
 pub use prune::Pruned;
-pub use quorate_objects::StoreError;
 pub use repository::Repository;
 pub use restore::{MachineFactory, RestoreOptions, RestorePoint, Restored};
 pub use schedule::Schedule;

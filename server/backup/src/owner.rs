@@ -3,11 +3,11 @@
 use std::fmt;
 
 use quorate::{BackupSource, ClusterId, TimelineId};
-use quorate_objects::Store;
 
 use crate::error::BackupError;
 use crate::info::BackupInfo;
 use crate::manifest::Provenance;
+use crate::objects::Store;
 
 /// One history of one cluster. Only its own backups may follow and replace each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::TryStreamExt as _;
 use quorate::Bytes;
-use quorate_objects::{Store, StoreError};
 use tokio::sync::RwLock;
 
 use crate::chunks;
@@ -14,6 +13,7 @@ use crate::error::BackupError;
 use crate::id::BackupId;
 use crate::info::BackupInfo;
 use crate::manifest::{MANIFEST_BYTES_MAX, Manifest};
+use crate::objects::{Store, StoreError};
 
 const FOLDER: &str = "backups";
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_storage::directory::flush_if_supported;
 
-use crate::error::Failure;
-use crate::object::Object;
+use crate::objects::error::Failure;
+use crate::objects::object::Object;
 
 /// The folder of unfinished files. It is not a valid name, so no listing shows it.
 const UNFINISHED: &str = ".unfinished";

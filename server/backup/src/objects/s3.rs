@@ -17,9 +17,9 @@ use url::Url;
 
 use self::keys::{KeySource, Keys};
 use self::outage::{Availability, OUTAGE_MAX, Outcome};
-use crate::error::Failure;
-use crate::name;
-use crate::object::Object;
+use crate::objects::error::Failure;
+use crate::objects::name;
+use crate::objects::object::Object;
 
 /// How long a request may take until its response begins, and then between two pieces of it.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);

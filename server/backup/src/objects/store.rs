@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::error::{Failure, StoreError};
-use crate::location::Location;
-use crate::object::Object;
+use crate::objects::error::{Failure, StoreError};
+use crate::objects::location::Location;
+use crate::objects::object::Object;
 #[cfg(feature = "s3")]
-use crate::s3::Bucket;
-use crate::{directory, name};
+use crate::objects::s3::Bucket;
+use crate::objects::{directory, name};
 
 /// Named objects in a directory or an S3 bucket. Cheap to clone; its methods need a tokio runtime.
 ///
