@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use quorate_client::ClientConfig;
 use quorate_replicator::{Error, ErrorKind, NodeId, Tolerance};
-use quorate_setup::files::{self, CLIENT_FILE, CLUSTER_FILE, NODE_FILE};
-use quorate_setup::{Address, Cluster, GenesisOptions, SetupError};
 
+use crate::setup::files::{self, CLIENT_FILE, CLUSTER_FILE, NODE_FILE};
+use crate::setup::{Address, Cluster, GenesisOptions, SetupError};
 use crate::{Config, builtin};
 
 /// The name of the client, and of its directory.

@@ -150,6 +150,8 @@ pub mod audit;
 pub mod builtin;
 #[cfg(feature = "ndjson")]
 pub mod ndjson;
+#[cfg(feature = "quic")]
+pub mod setup;
 pub mod state;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use quorate::access::{Denial, DenialKind};
+use quorate::setup::SetupError;
 use quorate::{ErrorKind, frozen_text};
-use quorate_setup::SetupError;
 
 /// The exit codes. Scripts depend on these numbers; `--help` and docs/cli.md list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

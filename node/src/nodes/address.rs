@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
+use quorate::setup::{Address, SetupError};
 use quorate::{IdError, NodeId, builtin};
-use quorate_setup::{Address, SetupError};
 use serde::{Deserialize, Serialize};
 
 /// A node and where others reach it, as `n1=HOST:PORT`.

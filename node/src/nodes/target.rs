@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate::plugin::Backend;
+use quorate::setup::Address;
+use quorate::setup::files::CLIENT_FILE;
 use quorate::tls::CertificateInfo;
 use quorate::{Client, ClientConfig, ClientError, Config, Kv, Replicator};
-use quorate_setup::Address;
-use quorate_setup::files::CLIENT_FILE;
 
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};

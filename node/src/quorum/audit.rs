@@ -5,12 +5,11 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use quorate::audit::{AuditOptions, StoredAuditError, stored, stored_groups};
-use quorate::builtin;
 use quorate::certificate::{
     AuditError, AuditReport, Genesis, HistoryFileError, Tip, audit_history, hex,
 };
-use quorate::{Config, GroupId};
-use quorate_setup::files::GENESIS_FILE;
+use quorate::setup::files::GENESIS_FILE;
+use quorate::{Config, GroupId, builtin};
 use serde_json::json;
 
 use crate::cli::{AuditArgs, Output};

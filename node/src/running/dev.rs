@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 use quorate::access::ROOT;
 use quorate::builtin::shell_word;
+use quorate::setup::files::{CLIENT_FILE, NODE_FILE};
+use quorate::setup::{Address, Cluster};
 use quorate::{Backoff, NodeId};
-use quorate_setup::files::{CLIENT_FILE, NODE_FILE};
-use quorate_setup::{Address, Cluster};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::signal::unix::SignalKind;

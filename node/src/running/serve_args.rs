@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 
 use clap::Args;
-use quorate_setup::Address;
+use quorate::setup::Address;
 
 use crate::setup::arguments::QUIC;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate::access::{DefaultRules, EVERYONE};
-use quorate_setup::Cluster;
+use quorate::setup::Cluster;
 
 use crate::exit::Failure;
 use crate::setup::arguments::InitClusterArgs;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quorate::NodeId;
 use quorate::certificate::{FaultModel, Scheme};
-use quorate_setup::{Address, Cluster};
+use quorate::setup::{Address, Cluster};
 
 use crate::nodes::address::{NodeAt, host_name};
 use crate::stored_data::new_directory;

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use quorate::setup::files::lock;
 use quorate::tls::{CertificateInfo, Subject};
 use quorate::{Config, HttpTls, builtin};
-use quorate_setup::files::lock;
 use serde_json::json;
 
 use crate::cli::{Global, Output};

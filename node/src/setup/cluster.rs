@@ -19,8 +19,8 @@ pub(crate) mod services;
 
 use std::path::Path;
 
-use quorate_setup::Cluster;
-use quorate_setup::files::CLUSTER_FILE;
+use quorate::setup::Cluster;
+use quorate::setup::files::CLUSTER_FILE;
 
 use crate::exit::Failure;
 use crate::setup::card::Bundle;

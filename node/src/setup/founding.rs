@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate::certificate::{Genesis, Scheme, SigningKey, Validator, hex};
+use quorate::setup::files::{GENESIS_FILE, KEY_FILE};
+use quorate::setup::{Cluster, Founding, GenesisOptions};
 use quorate::{ClusterId, Config, NodeId, builtin};
-use quorate_setup::files::{GENESIS_FILE, KEY_FILE};
-use quorate_setup::{Cluster, Founding, GenesisOptions};
 
 use crate::exit::Failure;
 use crate::nodes::address::NodeAt;

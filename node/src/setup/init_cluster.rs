@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 use quorate::NodeId;
 use quorate::builtin::{self, DataDirInfo, shell_word};
 use quorate::certificate::{FaultModel, hex};
+use quorate::setup::files::{CLIENT_FILE, GENESIS_FILE, NODE_FILE, SECRET_FILE, lock};
+use quorate::setup::{Cluster, GenesisOptions};
 use quorate::tls::CertificateInfo;
-use quorate_setup::files::{CLIENT_FILE, GENESIS_FILE, NODE_FILE, SECRET_FILE, lock};
-use quorate_setup::{Cluster, GenesisOptions};
 use serde_json::json;
 
 use crate::cli::Output;

@@ -12,10 +12,10 @@ use std::fs;
 use std::path::Path;
 
 use quorate::certificate::{Genesis, SigningKey, hex};
+use quorate::setup::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE, lock};
+use quorate::setup::{Cluster, Founding};
 use quorate::tls::{Authority, CertificateInfo, Identity, Secret, Subject};
 use quorate::{ClusterId, builtin};
-use quorate_setup::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE, lock};
-use quorate_setup::{Cluster, Founding};
 use serde_json::json;
 
 use crate::cli::Output;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quorate::access::{Policy, ROOT};
 use quorate::account::WRITE_LEASE;
+use quorate::setup::files::SECRET_FILE;
 use quorate::tls::{CertificateInfo, Identity, Subject, client_revocation, sha256_hex};
 use quorate::{Client, ClientConfig, MemberChange, NodeId};
-use quorate_setup::files::SECRET_FILE;
 use serde_json::json;
 
 use crate::cli::Output;

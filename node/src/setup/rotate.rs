@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate::builtin::shell_word;
-use quorate_setup::files::{SECRET_FILE, lock};
+use quorate::setup::files::{SECRET_FILE, lock};
 use serde_json::json;
 
 use crate::cli::Output;

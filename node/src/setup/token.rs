@@ -1,9 +1,9 @@
 //! `quorate certs new-token`: makes a token, of which the nodes get only a hash.
 
 use quorate::certificate::hex;
+use quorate::setup::files::lock;
 use quorate::tls::{Subject, sha256_hex};
 use quorate::{ClusterId, SessionId};
-use quorate_setup::files::lock;
 use serde_json::json;
 
 use crate::cli::Output;

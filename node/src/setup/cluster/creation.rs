@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use quorate::setup::files::{NODE_FILE, check_empty};
+use quorate::setup::{Cluster, GenesisOptions};
 use quorate::{Capability, Config, Tolerance, builtin};
-use quorate_setup::files::{NODE_FILE, check_empty};
-use quorate_setup::{Cluster, GenesisOptions};
 
 use super::growth;
 use super::issuer::{Issuer, create_atomically};

@@ -9,13 +9,13 @@ use std::time::{Duration, SystemTime};
 
 use quorate::NodeId;
 use quorate::certificate::Genesis;
+use quorate::setup::files::{
+    AUTHORITY_FILE, AUTHORITY_KEY_FILE, NODE_FILE, SECRET_FILE, hide_keys_from_git,
+};
+use quorate::setup::{Cluster, Credentials};
 use quorate::tls::{
     Authority, CertificateInfo, ClusterSecret, Identity, Issued, Secret, Subject, Validity,
 };
-use quorate_setup::files::{
-    AUTHORITY_FILE, AUTHORITY_KEY_FILE, NODE_FILE, SECRET_FILE, hide_keys_from_git,
-};
-use quorate_setup::{Cluster, Credentials};
 
 use super::{RETIRED_FILE, SHARED_DIRECTORY, has_bundles, revoked};
 use crate::exit::Failure;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate::access::Policy;
-use quorate_setup::files::lock;
+use quorate::setup::files::lock;
 
 use super::REVOKED_FILE;
 use crate::exit::Failure;

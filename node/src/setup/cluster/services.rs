@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use quorate::Config;
+use quorate::setup::Cluster;
+use quorate::setup::files::NODE_FILE;
 use quorate::tls::ClusterSecret;
 use quorate_backup::Schedule;
-use quorate_setup::Cluster;
-use quorate_setup::files::NODE_FILE;
 use toml::{Table, Value};
 
 use crate::exit::Failure;

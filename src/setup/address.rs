@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use quorate_replicator::host_port;
 
-use crate::error::{NodeListError, SetupError};
+use crate::setup::error::{NodeListError, SetupError};
 
 /// A node's address as `HOST:PORT`. The host is a name, an IPv4 address, or an IPv6 address in
 /// brackets.

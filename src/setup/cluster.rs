@@ -13,10 +13,10 @@ use quorate_replicator::{ClusterId, NodeId, SessionId};
 use quorate_transport_quic::Subject;
 use serde::Deserialize;
 
-use crate::address::Address;
-use crate::error::{NodeListError, SetupError};
-use crate::files::{CLUSTER_FILE, SECRET_FILE};
-use crate::founding::{Founding, GenesisOptions};
+use crate::setup::address::Address;
+use crate::setup::error::{NodeListError, SetupError};
+use crate::setup::files::{CLUSTER_FILE, SECRET_FILE};
+use crate::setup::founding::{Founding, GenesisOptions};
 
 /// The driver whose members are validators.
 pub(crate) const QUORUM: &str = "quorum";

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use crate::error::SetupError;
+use crate::setup::error::SetupError;
 
 /// The description of the cluster.
 pub const CLUSTER_FILE: &str = "cluster.toml";

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use quorate_certificate::FaultModel;
 use quorate_replicator::NodeId;
 
-use crate::address::Address;
-use crate::cluster::{Cluster, QUORUM};
-use crate::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE};
-use crate::founding::Founding;
+use crate::setup::address::Address;
+use crate::setup::cluster::{Cluster, QUORUM};
+use crate::setup::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE};
+use crate::setup::founding::Founding;
 
 impl Cluster {
     /// Returns the configuration of a node. `operator` is the id of a key.

@@ -7,9 +7,9 @@ use quorate_driver_api::{Founder, permit_founding_within};
 use quorate_replicator::NodeId;
 use quorate_transport_quic::{Authority, Issued, Subject, Validity};
 
-use crate::cluster::Cluster;
-use crate::error::SetupError;
-use crate::files::{
+use crate::setup::cluster::Cluster;
+use crate::setup::error::SetupError;
+use crate::setup::files::{
     AUTHORITY_FILE, AUTHORITY_KEY_FILE, CLUSTER_FILE, GENESIS_FILE, KEY_FILE, hide_keys_from_git,
     sync_directory, write_public, write_secret,
 };

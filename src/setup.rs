@@ -1,6 +1,6 @@
 //! The cluster directory: the certificate authority, and a directory for each node and client.
 //!
-//! Applications call `quorate::found_cluster`. This crate is the code that it shares with the
+//! Applications call `found_cluster`. This module is the code that it shares with the
 //! commands `init-cluster`, `init-node` and `dev`.
 //!
 //! ```text

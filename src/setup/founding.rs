@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_certificate::{FaultModel, Genesis, PublicKey, Scheme, SigningKey, Validator};
 use quorate_replicator::{ClusterId, NodeId};
 
-use crate::error::SetupError;
+use crate::setup::error::SetupError;
 
 /// The choices that go into a genesis.
 #[derive(Clone, Copy, Debug)]
