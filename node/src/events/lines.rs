@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate::events::limits::TIME_MS_MAX;
 use quorate::events::{Event, Place, Snapshot, Stream};
-use quorate_json::{EncodedValue, StreamHead};
+use quorate_http::json::{EncodedValue, StreamHead};
 use serde_json::{Value, json};
 
 use crate::cli::Output;
@@ -86,7 +86,7 @@ impl Lines {
                 "time": event.time_ms.map(time),
                 "type": event.event_type,
             });
-            json_with(quorate_json::Event::from(event), own)
+            json_with(quorate_http::json::Event::from(event), own)
         };
         self.data(json, &columns, &event.data)
     }

@@ -315,7 +315,7 @@ fn missing(shard: &ShardKey, key: &str) -> Result<Exit, Failure> {
 
 fn as_json(entry: &Entry, namespace_revision: u64) -> serde_json::Value {
     let own = json!({ "namespace_revision": namespace_revision });
-    json_with(quorate_json::Entry::from(entry), own)
+    json_with(quorate_http::json::Entry::from(entry), own)
 }
 
 /// Converts the error of a possibly conditional write.

@@ -6,7 +6,7 @@ use quorate::Kv;
 use quorate::kv::{
     Compare, Condition, Op, Transaction, TransactionOp, TransactionReply, TransactionResult,
 };
-use quorate_json::StepResult;
+use quorate_http::json::StepResult;
 use serde_json::{Value, json};
 
 use crate::cli::{Output, TxnArgs, time_to_live};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate::kv::{Change, KvReadError};
 use quorate::watch::{Watch, WatchCursor, WatchError, WatchEvent, WatchOptions};
 use quorate::{Kv, ReadError};
-use quorate_json::WatchEventKind;
+use quorate_http::json::WatchEventKind;
 use serde_json::json;
 
 use crate::cli::{Output, WatchArgs};
@@ -65,7 +65,7 @@ async fn print_events(
         let cursor = watch.cursor();
         let json = || {
             let kind = WatchEventKind::of(&event);
-            kind.map(|kind| quorate_json::WatchEvent { kind, cursor: cursor.to_string() })
+            kind.map(|kind| quorate_http::json::WatchEvent { kind, cursor: cursor.to_string() })
         };
         let warning = match &event {
             WatchEvent::Change { change, .. } => {

@@ -1,7 +1,7 @@
 //! `quorate elect`: runs a command as the leader of an election, or observes the leader.
 
 use quorate::lock::{Leader, Lease, LockOptions};
-use quorate_json::Observed;
+use quorate_http::json::Observed;
 use serde_json::json;
 
 use crate::cli::Output;

@@ -74,7 +74,7 @@ async fn show(client: &LockClient<'_>, shard: &ShardKey, output: Output) -> Resu
             let json = || {
                 let own =
                     json!({ "expires_ms": expires.as_ms(), "left_ms": now.ms_until(*expires) });
-                json_with(quorate_json::Lease::from(lease.clone()), own)
+                json_with(quorate_http::json::Lease::from(lease.clone()), own)
             };
             print_as(output, json, || {
                 let (ttl, expires, metadata) =

@@ -6,7 +6,7 @@ use quorate::kv::KvReadError;
 use quorate::lock::limits::PAGE_LOCKS_MAX;
 use quorate::lock::{Durations, LockFilter, LockInfo, LockPage, WaiterInfo};
 use quorate::{LogTime, ShardKey};
-use quorate_json::{Lock, LockStatistics};
+use quorate_http::json::{Lock, LockStatistics};
 use serde_json::{Value, json};
 
 use crate::cli::Output;

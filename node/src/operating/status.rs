@@ -271,7 +271,7 @@ fn driver_lacks(status: &Status) -> Option<String> {
 }
 
 fn as_json(status: &Status) -> Value {
-    json!(quorate_json::Status::from(status.clone()))
+    json!(quorate_http::json::Status::from(status.clone()))
 }
 
 fn as_text(status: &Status, data_dir: &str) -> String {

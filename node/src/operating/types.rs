@@ -2,7 +2,7 @@
 
 use quorate::Kv;
 use quorate::state::{TypeStatus, Types, Untyped, wire};
-use quorate_json::TypeInGroup;
+use quorate_http::json::TypeInGroup;
 use serde_json::{Value, json};
 
 use super::any_json::AnyJson;

@@ -34,49 +34,21 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-mod auth;
-mod coalesce;
-mod connection;
-mod credentials;
-mod error;
-mod gate;
-mod guard;
-mod health;
-mod location;
-mod metrics;
-mod mount;
-mod observation;
-mod origin;
-mod page;
-mod port;
-mod refused_certificates;
-mod routes;
-mod served;
+pub mod json;
+#[cfg(feature = "server")]
 mod server;
-mod server_error;
-mod services;
-mod slots;
-mod stall;
-mod state;
-mod threads;
-mod tokens;
-mod upload;
-mod v1;
 
-pub use auth::Principal;
 /// The version of axum that [`Mount::router`] and [`Port::serve`] use.
+#[cfg(feature = "server")]
 pub use axum;
-pub use credentials::ValidToken;
-#[doc(hidden)]
-pub use guard::Guard;
-pub use metrics::{collector, metrics_text};
-pub use mount::Mount;
-pub use port::{Connection, Port};
 /// The version of `prometheus-client` that [`collector`] uses.
+#[cfg(feature = "server")]
 pub use prometheus_client;
-pub use server::{Listener, Server};
-pub use server_error::ServerError;
-pub use tokens::check_tokens;
+#[cfg(feature = "server")]
+pub use server::{
+    Connection, Guard, Listener, Mount, Port, Principal, Server, ServerError, ValidToken,
+    check_tokens, collector, metrics_text,
+};
 
 /// Makes the Rust example of the manual a doctest.
 #[cfg(doctest)]

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// A key. Exactly one of the fields is present.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct EncodedKey {
     /// The key, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -26,7 +26,7 @@ impl EncodedKey {
 
 /// A value. Exactly one of the fields is present.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct EncodedValue {
     /// The value, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use quorate::events::{self, Head};
 use serde::Serialize;
 
-use crate::EncodedValue;
+use crate::json::EncodedValue;
 
 /// An event of a stream.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Event {
     /// The number of the event in its stream, from 1.
     number: u64,
@@ -34,7 +34,7 @@ impl From<&events::Event> for Event {
 
 /// The metadata of a stream.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct StreamHead {
     /// The number of the last event; 0 if there is none.
     last: u64,

@@ -3,11 +3,11 @@
 use quorate::{LogTime, kv};
 use serde::Serialize;
 
-use crate::{EncodedKey, EncodedValue};
+use crate::json::{EncodedKey, EncodedValue};
 
 /// A key with its value.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Entry {
     #[serde(flatten)]
     key: EncodedKey,

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// A lock that is held.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Lock {
     name: String,
     holder: String,
@@ -41,7 +41,7 @@ impl From<LockInfo> for Lock {
 
 /// A client in the queue of a lock.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 struct Waiter {
     /// The position in the queue, from 1.
     place: u32,
@@ -66,7 +66,7 @@ impl Waiter {
 
 /// A lease that is alive.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Lease {
     id: u64,
     ttl_ms: u64,
@@ -85,7 +85,7 @@ impl From<LeaseInfo> for Lease {
 
 /// The statistics of all locks in a namespace.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct LockStatistics {
     /// The locks that are held now.
     held: u64,
@@ -109,7 +109,7 @@ pub struct LockStatistics {
 }
 
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 struct Durations {
     count: u64,
     total_ms: u64,
@@ -141,14 +141,14 @@ impl From<lock::LockStatistics> for LockStatistics {
 
 /// The state of an election.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Observed {
     /// The holder of the lock, or null if it is free.
     leader: Option<Leader>,
 }
 
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 struct Leader {
     holder: String,
     /// The fencing token.

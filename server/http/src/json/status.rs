@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// The status of a node.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Status {
     node: u64,
     version: String,
@@ -35,7 +35,7 @@ pub struct Status {
 
 /// A failing background task, or a state that blocks writes or soon will.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 struct NodeProblem {
     /// A fixed word, such as `move_unfinished` or `backup_failing`.
     kind: String,
@@ -48,7 +48,7 @@ struct NodeProblem {
 
 /// The node's view of a consensus group.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 struct Group {
     group: u32,
     /// `leader`, `follower`, `candidate`, `learner` or `validator`.
@@ -90,7 +90,7 @@ struct Group {
 
 /// The node's view of another member.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 struct Peer {
     node: u64,
     /// The index of the last batch that the member is known to have.

@@ -3,11 +3,11 @@
 use quorate::kv::{TransactionOp, TransactionResult};
 use serde::{Deserialize, Serialize};
 
-use crate::{EncodedKey, Entry};
+use crate::json::{EncodedKey, Entry};
 
 /// What a step of a transaction does.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum StepKind {
     /// Sets a key.
@@ -20,7 +20,7 @@ pub enum StepKind {
 
 /// The result of a step.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct StepResult {
     op: StepKind,
     #[serde(flatten)]

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// The node's view of a type in one group.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct TypeInGroup {
     group: u32,
     /// The version that the group uses, or null if it accepts no commands yet.

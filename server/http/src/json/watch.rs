@@ -3,11 +3,11 @@
 use quorate::watch::WatchEvent as Seen;
 use serde::Serialize;
 
-use crate::{EncodedKey, Entry};
+use crate::json::{EncodedKey, Entry};
 
 /// An event of a watch. As a server-sent event, `type` is also its name, and `cursor` its id.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct WatchEvent {
     /// What happened.
     #[serde(flatten)]
@@ -18,7 +18,7 @@ pub struct WatchEvent {
 
 /// What a watch has seen.
 #[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum WatchEventKind {
     /// A key was set.

@@ -15,11 +15,11 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{CertificateError, Error as TlsError};
 
-use crate::auth::Principal;
-use crate::credentials::Credentials;
-use crate::refused_certificates::RefusedCertificates;
-use crate::slots::{Slot, Slots};
-use crate::stall::StallGuard;
+use crate::server::auth::Principal;
+use crate::server::credentials::Credentials;
+use crate::server::refused_certificates::RefusedCertificates;
+use crate::server::slots::{Slot, Slots};
+use crate::server::stall::StallGuard;
 
 /// The largest request line with its headers. Three percent-encoded keys of maximum size fit.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;

@@ -17,9 +17,9 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-use crate::ServerError;
-use crate::served::AnyNode;
-use crate::tokens::Tokens;
+use crate::server::ServerError;
+use crate::server::served::AnyNode;
+use crate::server::tokens::Tokens;
 
 /// The parts load separately: an expired certificate must not keep a token from being revoked.
 #[derive(Clone, Copy)]

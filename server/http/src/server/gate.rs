@@ -24,17 +24,17 @@ use quorate::access::ROOT;
 use quorate::account::{Account, Holder};
 use quorate::tls::Subject;
 
-use crate::auth::{self, Principal};
-use crate::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
-use crate::credentials::{Credentials, ValidToken};
-use crate::error::{ApiError, Code};
-use crate::origin::AllowedHosts;
-use crate::routes::{self, Routers};
-use crate::slots::{Activity, Entitlement, Slot};
-use crate::state::AppState;
-use crate::upload::Upload;
-use crate::v1::body::BODY_BYTES_MAX;
-use crate::v1::{conditions, idempotency, path, sse};
+use crate::server::auth::{self, Principal};
+use crate::server::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
+use crate::server::credentials::{Credentials, ValidToken};
+use crate::server::error::{ApiError, Code};
+use crate::server::origin::AllowedHosts;
+use crate::server::routes::{self, Routers};
+use crate::server::slots::{Activity, Entitlement, Slot};
+use crate::server::state::AppState;
+use crate::server::upload::Upload;
+use crate::server::v1::body::BODY_BYTES_MAX;
+use crate::server::v1::{conditions, idempotency, path, sse};
 
 /// Lets a browser run nothing from a response. A page sets its own policy.
 const DEFAULT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";

@@ -7,7 +7,7 @@ use quorate::LifeCycle;
 use quorate::tls::Identity;
 use tokio::sync::watch;
 
-use crate::served::AnyNode;
+use crate::server::served::AnyNode;
 
 /// The stage of a node, its revocations, and its identity.
 #[derive(Debug, Default)]

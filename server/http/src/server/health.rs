@@ -10,8 +10,8 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use quorate::{Consistency, GroupMetrics, Health, ReadError, ShardKey};
 
-use crate::served::AnyNode;
-use crate::state::ServerState;
+use crate::server::served::AnyNode;
+use crate::server::state::ServerState;
 
 /// How long a quorum may take to confirm readiness. Kubernetes waits one second by default.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(800);

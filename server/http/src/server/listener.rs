@@ -10,18 +10,18 @@ use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::connection::{Acceptor, Front};
-use crate::credentials::Credentials;
-use crate::gate::Gate;
-use crate::guard::Guard;
-use crate::origin::AllowedHosts;
-use crate::refused_certificates::RefusedCertificates;
-use crate::routes::Routers;
-use crate::served::{AnyNode, Served};
-use crate::slots::Slots;
-use crate::state::ServerState;
-use crate::threads::Threads;
-use crate::{ServerError, connection};
+use crate::server::connection::{Acceptor, Front};
+use crate::server::credentials::Credentials;
+use crate::server::gate::Gate;
+use crate::server::guard::Guard;
+use crate::server::origin::AllowedHosts;
+use crate::server::refused_certificates::RefusedCertificates;
+use crate::server::routes::Routers;
+use crate::server::served::{AnyNode, Served};
+use crate::server::slots::Slots;
+use crate::server::state::ServerState;
+use crate::server::threads::Threads;
+use crate::server::{ServerError, connection};
 
 /// Connections that the system queues until the server accepts them.
 const BACKLOG: u32 = 1024;

@@ -3,9 +3,9 @@
 use axum::extract::{OriginalUri, Request};
 use axum::http::uri::Authority;
 
-use crate::origin;
+use crate::server::origin;
 
-/// An extension of each request to a [`Mount`](crate::Mount). Its URI lacks the prefix.
+/// An extension of each request to a [`Mount`](crate::server::Mount). Its URI lacks the prefix.
 #[derive(Clone, Debug)]
 pub(crate) struct Location {
     /// The path that the client has asked for, with the prefix.

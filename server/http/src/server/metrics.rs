@@ -19,10 +19,10 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use quorate::Node;
 
-use crate::error::ApiError;
-use crate::observation::Observation;
-use crate::served::Served;
-use crate::state::Monitor;
+use crate::server::error::ApiError;
+use crate::server::observation::Observation;
+use crate::server::served::Served;
+use crate::server::state::Monitor;
 use families::Scrape;
 use writer::Writer;
 

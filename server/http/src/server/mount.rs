@@ -11,23 +11,23 @@ use quorate::{Config, Node};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::connection::Handshake;
-use crate::credentials::Credentials;
-use crate::error::{ApiError, Code};
-use crate::gate::{self, Gate};
-use crate::location::Location;
-use crate::origin::AllowedHosts;
-use crate::routes::{self, Routers};
-use crate::served::Served;
-use crate::slots::Slots;
-use crate::state::ServerState;
-use crate::v1::{path, sse};
-use crate::{Principal, ServerError};
+use crate::server::connection::Handshake;
+use crate::server::credentials::Credentials;
+use crate::server::error::{ApiError, Code};
+use crate::server::gate::{self, Gate};
+use crate::server::location::Location;
+use crate::server::origin::AllowedHosts;
+use crate::server::routes::{self, Routers};
+use crate::server::served::Served;
+use crate::server::slots::Slots;
+use crate::server::state::ServerState;
+use crate::server::v1::{path, sse};
+use crate::server::{Principal, ServerError};
 
 /// All routes of a node, for an application that has an [`axum`] server of its own.
 ///
 /// The routes check tokens, `Host`, `Origin`, access rules and sizes, as those of a
-/// [`Server`](crate::Server) do. `http.connections_max` bounds the requests in flight. The
+/// [`Server`](crate::server::Server) do. `http.connections_max` bounds the requests in flight. The
 /// application's server must provide **TLS**, and limits on connections, on the head of a request,
 /// and on clients that stop reading.
 ///

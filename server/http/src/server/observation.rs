@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate::shard::{ColdStatus, StateLimit};
 use quorate::{GroupStatus, Metrics, NetworkStatus, NodeId, PeerStatus, Shards, Status};
 
-use crate::served::Served;
+use crate::server::served::Served;
 
 /// A reading of a node's local state. Taking it sends no message, and waits for no round.
 #[derive(Debug)]

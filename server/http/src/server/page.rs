@@ -33,9 +33,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate::Authorizer;
 
-use crate::error::ApiError;
-use crate::location::Location;
-use crate::state::{Monitor, ServerState};
+use crate::server::error::ApiError;
+use crate::server::location::Location;
+use crate::server::state::{Monitor, ServerState};
 pub(crate) use history::History;
 use layout::{Page, STYLE};
 use links::Links;

@@ -26,14 +26,14 @@ use quorate::tls::Subject;
 use quorate::{ClientConfig, Config, EtcdConfig, HttpTls, Measurement, Node, Stage, builtin};
 use tokio::sync::watch;
 
-use crate::coalesce::Coalesced;
-use crate::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
-use crate::credentials::{Credentials, ValidToken};
-use crate::guard::Guard;
-use crate::origin::AllowedHosts;
-use crate::served::AnyNode;
-use crate::slots::{Activity, Entitlement, Usage};
-use crate::{Listener, Server, ServerError};
+use crate::server::coalesce::Coalesced;
+use crate::server::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
+use crate::server::credentials::{Credentials, ValidToken};
+use crate::server::guard::Guard;
+use crate::server::origin::AllowedHosts;
+use crate::server::served::AnyNode;
+use crate::server::slots::{Activity, Entitlement, Usage};
+use crate::server::{Listener, Server, ServerError};
 
 /// The most requests in flight on one HTTP/2 connection. Further ones would wait in the client
 /// without an error, so this exceeds what the account of a principal allows.

@@ -7,7 +7,7 @@ use std::time::Instant;
 use quorate::Measurement;
 use quorate::tls::Refusals;
 
-use crate::served::AnyNode;
+use crate::server::served::AnyNode;
 
 #[derive(Debug)]
 pub(crate) struct RefusedCertificates {

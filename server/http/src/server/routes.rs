@@ -1,6 +1,6 @@
 //! The table of all routes.
 //!
-//! A request reaches a route only after the [gate](crate::gate) has checked it. Unless its path is
+//! A request reaches a route only after the [gate](crate::server::gate) has checked it. Unless its path is
 //! [public](is_public), it goes to the router of its principal, whose [`AppState`] has only that
 //! principal's rights. The server sets no deadline for a response, so a route may stream until
 //! [`AppState::closing`] completes.
@@ -15,9 +15,9 @@ use axum::extract::{FromRef, RawQuery, State};
 use axum::http::{Method, Uri};
 use axum::routing::get;
 
-use crate::error::{ApiError, Code};
-use crate::state::{AppState, Monitor, ServerState};
-use crate::{health, metrics, page, v1};
+use crate::server::error::{ApiError, Code};
+use crate::server::state::{AppState, Monitor, ServerState};
+use crate::server::{health, metrics, page, v1};
 
 /// Maximum number of cached routers. Each has a session, which its principal's requests share.
 const PRINCIPALS_MAX: usize = 1024;

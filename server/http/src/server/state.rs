@@ -9,11 +9,11 @@ use quorate::state::Codecs;
 use quorate::{Authorizer, HttpConfig, Node};
 use tokio::sync::watch;
 
-use crate::connection;
-use crate::error::ApiError;
-use crate::served::{AnyNode, Served};
-use crate::services::Services;
-use crate::slots::Slots;
+use crate::server::connection;
+use crate::server::error::ApiError;
+use crate::server::served::{AnyNode, Served};
+use crate::server::services::Services;
+use crate::server::slots::Slots;
 
 /// The state of the server. It checks no right, so only the public routes get it.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use quorate::key_file;
 use quorate::tls::sha256_hex;
 
-use crate::{ServerError, auth};
+use crate::server::{ServerError, auth};
 
 /// The largest file. Each request is compared with every token.
 const FILE_BYTES_MAX: u64 = 64 << 10;

@@ -34,8 +34,8 @@ use axum::extract::FromRef;
 use axum::routing::{delete, get, post, put};
 use utoipa::OpenApi;
 
-use crate::error::ApiError;
-use crate::state::{AppState, Monitor};
+use crate::server::error::ApiError;
+use crate::server::state::{AppState, Monitor};
 
 #[derive(OpenApi)]
 #[openapi(

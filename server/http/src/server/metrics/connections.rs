@@ -6,7 +6,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::writer::{Writer, label, single};
-use crate::slots::Usage;
+use crate::server::slots::Usage;
 
 impl Collector for Usage {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {

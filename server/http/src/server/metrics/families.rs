@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate::{GroupMetrics, GroupStatus, Health, LogHolder, PeerState, ProblemKind, Role};
 
 use super::writer::{Labels, Writer, if_known, label, single};
-use crate::observation::{Observation, apply_lag};
+use crate::server::observation::{Observation, apply_lag};
 
 /// The values of one scrape.
 #[derive(Debug)]

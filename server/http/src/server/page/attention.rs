@@ -9,7 +9,7 @@ use quorate::{Health, NodeId, Problem};
 use super::samples::Interval;
 use super::text;
 use super::timeline::{Kind, Timeline};
-use crate::observation::Observation;
+use crate::server::observation::Observation;
 
 const LAG_BATCHES_MAX: u64 = 1000;
 const FLUSH_SECONDS_MAX: f64 = 0.1;

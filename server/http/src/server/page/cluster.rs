@@ -7,7 +7,7 @@ use quorate::{GroupStatus, Health, NodeId};
 
 use super::links::Links;
 use super::text;
-use crate::observation::{Observation, apply_lag};
+use crate::server::observation::{Observation, apply_lag};
 
 /// The number of groups that the page lists. A node may have thousands.
 const GROUPS_LISTED: usize = 16;

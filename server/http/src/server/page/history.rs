@@ -10,8 +10,8 @@ use tokio::time::MissedTickBehavior;
 
 use super::samples::{SAMPLE_INTERVAL, Samples};
 use super::timeline::Timeline;
-use crate::observation::Observation;
-use crate::served::Served;
+use crate::server::observation::Observation;
+use crate::server::served::Served;
 
 /// The shortest time between two observations. Thousands of groups may elect at once.
 const OBSERVATION_PAUSE: Duration = Duration::from_millis(50);

@@ -13,7 +13,7 @@ use super::namespaces::{INSPECTED_MAX, Namespace};
 use super::timeline::Kind;
 use super::verdict::Verdict;
 use super::{cluster, performance, services, text, types};
-use crate::observation::Observation;
+use crate::server::observation::Observation;
 
 pub(super) const STYLE: &str = include_str!("style.css");
 

@@ -6,8 +6,8 @@
 
 use quorate::{HttpConfig, HttpTls, host_port};
 
-use crate::location::Location;
-use crate::observation::Observation;
+use crate::server::location::Location;
+use crate::server::observation::Observation;
 
 /// Derives the address of a peer's page from its transport address.
 #[derive(Clone, Copy, Debug)]

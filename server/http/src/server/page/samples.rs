@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::{Health, Histogram, Metrics};
 
-use crate::observation::Observation;
+use crate::server::observation::Observation;
 
 /// The time between two samples.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

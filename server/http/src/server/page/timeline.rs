@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::{GroupStatus, Health, NodeId};
 
 use super::text;
-use crate::observation::Observation;
+use crate::server::observation::Observation;
 
 /// The number of events that are kept.
 const EVENTS_MAX: usize = 50;

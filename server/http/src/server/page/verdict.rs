@@ -3,7 +3,7 @@
 use quorate::{Health, NodeId};
 
 use super::text;
-use crate::observation::Observation;
+use crate::server::observation::Observation;
 
 /// The state of the cluster, as this node sees it.
 #[derive(Debug)]

@@ -12,8 +12,8 @@ use super::body::{JsonBody, integer};
 use super::bounded;
 use super::params::Within;
 use super::query::Query;
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// The longest list of rights. There are only four, but a list may repeat them.
 const RIGHTS_MAX: usize = 64;

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::error::ApiError;
+use crate::server::error::ApiError;
 
 pub(super) fn decode_key(key: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
     decode(("key", key), ("key_base64", base64))

@@ -18,8 +18,8 @@ use super::bounded;
 use super::params::Within;
 use super::path::{self, NamespacePath};
 use super::query::Query;
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// The largest body. The largest frame fits in base64.
 pub(crate) const BODY_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;

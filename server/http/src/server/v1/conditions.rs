@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use quorate::kv::Condition;
 use utoipa::IntoParams;
 
-use crate::error::ApiError;
+use crate::server::error::ApiError;
 
 pub(super) fn entity_tag(revision: u64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{revision}\"")).expect("digits and quotes are valid")

@@ -14,8 +14,8 @@ use utoipa::openapi::{RefOr, Schema};
 use super::body::ObjectBody;
 use super::params::Within;
 use super::query::Query;
-use crate::error::{ApiError, Outcome};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Outcome};
+use crate::server::state::AppState;
 
 /// Describes what [`ndjson::parse`] reads. That type is private to a crate without schemas.
 struct Frame;

@@ -18,8 +18,8 @@ use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::Query;
 use super::streams::{FeedEvent, place_text};
 use super::subscriptions::Selection;
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// The default of `wait_ms`.
 const WAIT_MS: u64 = 5000;

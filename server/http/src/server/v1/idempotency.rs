@@ -16,8 +16,8 @@ use hyper_util::service::TowerToHyperService;
 use quorate::shard::IdempotencyKey;
 
 use super::body;
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");

@@ -6,7 +6,6 @@ use axum::http::header::ETAG;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use quorate::kv::{DeleteOptions, KvError, PageToken, PutOptions, Scan};
-use quorate_json::Entry;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -15,8 +14,9 @@ use super::conditions::{Conditions, entity_tag};
 use super::params::{After, AtLeast, Freshness, Limit, Within, page_token, read_options};
 use super::path::{KeyPath, NamespacePath, OrgPath};
 use super::query::{NUMBER_MAX, Query};
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::json::Entry;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// The header with the namespace's revision at the time of a read.
 const NAMESPACE_REVISION: HeaderName = HeaderName::from_static("quorate-revision");

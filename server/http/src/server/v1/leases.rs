@@ -5,7 +5,6 @@ use axum::extract::State;
 use axum::response::NoContent;
 use quorate::lock::limits::{MS_MAX, PAGE_LEASES_MAX};
 use quorate::lock::protocol;
-use quorate_json::Lease;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -13,8 +12,9 @@ use super::body::{JsonBody, integer};
 use super::params::{AtLeast, Freshness, Limit, Within, read_options};
 use super::path::{LeasePath, NamespacePath, OrgPath};
 use super::query::{NUMBER_MAX, Query, in_range};
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::json::Lease;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

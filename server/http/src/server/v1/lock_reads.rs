@@ -7,7 +7,6 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::{StreamExt as _, stream};
 use quorate::LogTime;
 use quorate::lock::LockFilter;
-use quorate_json::{Lock, LockStatistics, Observed};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -15,8 +14,9 @@ use super::params::{After, AtLeast, Freshness, Limit, Within, page_token, read_o
 use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::{NUMBER_MAX, Query};
 use super::sse::{last_event, unbuffered};
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::json::{Lock, LockStatistics, Observed};
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// Show a lock and its waiters
 #[utoipa::path(

@@ -19,8 +19,8 @@ use super::leases;
 use super::params::Within;
 use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::{Query, in_range};
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// The shortest time for which a waiter keeps its position without repeating its request.
 const QUEUE_MS_MIN: u64 = 3000;

@@ -9,8 +9,8 @@ use utoipa::ToSchema;
 use super::params::{After, Freshness, Limit, Within, org_read_options, page_token};
 use super::path::{NamespacePath, OrgPath};
 use super::query::Query;
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// Organisations in byte order.
 #[derive(Debug, Serialize, ToSchema)]

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use utoipa::openapi::OpenApi;
 
 use super::path;
-use crate::location::Location;
-use crate::state::AppState;
+use crate::server::location::Location;
+use crate::server::state::AppState;
 
 /// The errors of every operation.
 const ERRORS: [(u16, &str); 5] = [

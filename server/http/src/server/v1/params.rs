@@ -10,7 +10,7 @@ use quorate::shard::limits::PAGE_KEYS_MAX;
 use utoipa::IntoParams;
 
 use super::query::{NUMBER_MAX, Query};
-use crate::error::ApiError;
+use crate::server::error::ApiError;
 
 /// The default of `within_ms`. It is longer than an election.
 const WITHIN_MS: u64 = 10_000;

@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use quorate::ShardKey;
 use utoipa::IntoParams;
 
-use crate::error::ApiError;
+use crate::server::error::ApiError;
 
 /// The indexes of the segments. The empty text before the first slash counts as one.
 const ORG: usize = 3;

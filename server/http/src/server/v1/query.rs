@@ -9,7 +9,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use percent_encoding::percent_decode_str;
 
-use crate::error::ApiError;
+use crate::server::error::ApiError;
 
 /// The largest number in a request. The OpenAPI document declares signed 64-bit integers.
 pub(super) const NUMBER_MAX: u64 = i64::MAX as u64;

@@ -9,7 +9,7 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
 
-use crate::error::{ApiError, RETRY_DELAY};
+use crate::server::error::{ApiError, RETRY_DELAY};
 
 /// The header with which a client of server-sent events resumes.
 pub(super) const LAST_EVENT_ID: &str = "Last-Event-ID";

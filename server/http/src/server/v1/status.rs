@@ -2,11 +2,11 @@
 
 use axum::Json;
 use axum::extract::State;
-use quorate_json::Status;
 
 use super::query::Query;
-use crate::error::ApiError;
-use crate::state::Monitor;
+use crate::json::Status;
+use crate::server::error::ApiError;
+use crate::server::state::Monitor;
 
 /// Show the cluster as this node sees it
 ///

@@ -3,15 +3,15 @@
 use axum::Json;
 use axum::extract::State;
 use quorate::events::{PageToken, Streams};
-use quorate_json::StreamHead;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::params::{After, AtLeast, Freshness, Limit, Within, page_token, read_options};
 use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::Query;
-use crate::error::ApiError;
-use crate::state::AppState;
+use crate::json::StreamHead;
+use crate::server::error::ApiError;
+use crate::server::state::AppState;
 
 #[derive(Debug, Serialize, ToSchema)]
 struct Stream {

@@ -12,8 +12,8 @@ use utoipa::ToSchema;
 use super::params::Within;
 use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::{NUMBER_MAX, Query};
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// The default of `lease_ms`.
 const LEASE_MS: u64 = 30_000;

@@ -7,7 +7,6 @@ use axum::extract::State;
 use axum::response::NoContent;
 use quorate::events::limits::{APPEND_EVENTS_MAX, LABELS_MAX};
 use quorate::events::{self, Append, Appended, Place, Saved, protocol};
-use quorate_json::{EncodedValue, Event, StreamHead};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::ToSchema;
@@ -18,8 +17,9 @@ use super::bounded;
 use super::params::{AtLeast, Freshness, Limit, Within, read_options};
 use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::{NUMBER_MAX, Query};
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::json::{EncodedValue, Event, StreamHead};
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// An event to append. Give exactly one of `text` and `val`.
 #[derive(Debug, Deserialize, ToSchema)]

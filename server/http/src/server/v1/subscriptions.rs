@@ -17,8 +17,8 @@ use super::path::{NamespacePath, OrgPath};
 use super::query::Query;
 use super::sse::{LAST_EVENT_ID, last_event, unbuffered};
 use super::streams::{FeedEvent, parse_place, place_text};
-use crate::error::ApiError;
-use crate::state::AppState;
+use crate::server::error::ApiError;
+use crate::server::state::AppState;
 
 /// How often a subscription without events reports its position.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::State;
 use quorate::kv::{self, Condition, Transaction, TransactionOp};
 use quorate::shard::limits::TRANSACTION_OPS_MAX;
-use quorate_json::{StepKind, StepResult};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,8 +13,9 @@ use super::bounded;
 use super::params::Within;
 use super::path::{NamespacePath, OrgPath};
 use super::query::Query;
-use crate::error::ApiError;
-use crate::state::AppState;
+use crate::json::{StepKind, StepResult};
+use crate::server::error::ApiError;
+use crate::server::state::AppState;
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use quorate_json::TypeInGroup;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::query::Query;
-use crate::error::ApiError;
-use crate::state::{AppState, Monitor};
+use crate::json::TypeInGroup;
+use crate::server::error::ApiError;
+use crate::server::state::{AppState, Monitor};
 
 /// The registered types, by name.
 #[derive(Debug, Serialize, ToSchema)]

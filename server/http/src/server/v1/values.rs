@@ -23,8 +23,8 @@ use super::conditions::{Conditions, entity_tag};
 use super::params::{Freshness, Within};
 use super::path::{NamespacePath, OrgPath, QueryPath, TypePath};
 use super::query::Query;
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// The maximum of `wait_ms`, as for consumer groups.
 const WAIT_MS_MAX: u64 = 60_000;

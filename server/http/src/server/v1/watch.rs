@@ -9,14 +9,14 @@ use axum::response::sse::{Event, Sse};
 use futures_util::{StreamExt as _, stream};
 use quorate::access::Right;
 use quorate::watch::{Watch, WatchCursor, WatchError, WatchOptions};
-use quorate_json::{WatchEvent, WatchEventKind as Kind};
 
 use super::params::Within;
 use super::path::{NamespacePath, OrgPath};
 use super::query::Query;
 use super::sse::{LAST_EVENT_ID, last_event, unbuffered};
-use crate::error::{ApiError, Code};
-use crate::state::AppState;
+use crate::json::{WatchEvent, WatchEventKind as Kind};
+use crate::server::error::{ApiError, Code};
+use crate::server::state::AppState;
 
 /// How long a watch may take to catch up when the server closes. Connections get two seconds.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,0 +1,40 @@
+//! The server, which the feature `server` adds.
+
+mod auth;
+mod coalesce;
+mod connection;
+mod credentials;
+mod error;
+mod gate;
+mod guard;
+mod health;
+mod listener;
+mod location;
+mod metrics;
+mod mount;
+mod observation;
+mod origin;
+mod page;
+mod port;
+mod refused_certificates;
+mod routes;
+mod served;
+mod server_error;
+mod services;
+mod slots;
+mod stall;
+mod state;
+mod threads;
+mod tokens;
+mod upload;
+mod v1;
+
+pub use auth::Principal;
+pub use credentials::ValidToken;
+pub use guard::Guard;
+pub use listener::{Listener, Server};
+pub use metrics::{collector, metrics_text};
+pub use mount::Mount;
+pub use port::{Connection, Port};
+pub use server_error::ServerError;
+pub use tokens::check_tokens;
