@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_certificate::FaultModel;
-use quorate_conformance::until;
+use quorate_conformance::{until, until_async};
 use quorate_driver_api::EngineDriver;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::Hosted;
@@ -23,6 +23,7 @@ use crate::volume::Volume;
 
 const LONG: Duration = Duration::from_secs(60);
 const SESSION: SessionId = SessionId::new([1; 16]);
+const OTHER_SESSION: SessionId = SessionId::new([2; 16]);
 const N1: NodeId = NodeId::new(1);
 
 const SEGMENT_BYTES: u64 = 5 << 20;
@@ -148,16 +149,19 @@ async fn writer_that_outruns_a_checkpoint_waits_for_it() {
     let driver = (Local, LocalConfig::default());
     let cluster = open(Nodes::with_driver(driver, 1, Durability::Disk, machine)).await;
     let node = cluster.node(N1);
+    node.propose(Frame::open_session(OTHER_SESSION, shard()), LONG).await.unwrap();
     let writer = async {
         for serial in 1..=FRAMES {
-            assert!(try_write(&*node, serial).await, "frame {serial} is refused");
+            let frame = frame(SESSION, serial, serial, vec![7; FRAME_BYTES as usize]);
+            let decision = node.propose(frame, LONG).await;
+            assert!(matches!(decision, Ok(Decision::Accept(_))), "frame {serial}: {decision:?}");
         }
     };
+    // No metric shows each shortage: the log can reach its limit while no bytes are missing.
     let opener = async {
-        let missing = || node.admin().metrics().space.missing_bytes;
-        until("a shortage", LONG, missing, |it| *it > 0).await;
-        let impatient = frame(SESSION, 2 * FRAMES, 0, Vec::new());
-        let refused = node.propose(impatient, Duration::from_millis(100)).await;
+        let mut frames = (1..).map(|serial| frame(OTHER_SESSION, serial, serial, Vec::new()));
+        let propose_briefly = || node.propose(frames.next().unwrap(), Duration::from_millis(100));
+        let refused = until_async("a refusal", LONG, propose_briefly, Result::is_err).await;
         assert_eq!(refused, Err(ProposeError::StorageFull));
         drop(opener);
     };
