@@ -152,7 +152,7 @@ impl<'a> StoppedNode<'a> {
         let target = RealDisk::new(&aside);
         target.create_dir_all("")?;
         for group in groups {
-            self.directory.copy_checkpoint(group, &target)?;
+            self.directory.copy_checkpoint(*group, &target)?;
             self.notes.copy_in(&aside).write(*group, &self.notes.read(*group)?)?;
             move_database(*group, &self.path.join("database"), &aside)?;
             self.notes.give_up_state(*group)?;

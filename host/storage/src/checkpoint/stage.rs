@@ -9,11 +9,10 @@ use super::first_error::FirstError;
 use super::meta::CheckpointMeta;
 use super::order::{Change, last_by_key};
 use super::pin::Pin;
-use super::seal::Seal;
 use super::summary::Summary;
 use super::tables::{Changes, HOST, MACHINE, Resized, commit_meta, put_pairs};
 use crate::disk::remove_if_exists;
-use crate::{CHECKPOINT_DIR, Disk, OpenMode};
+use crate::{CHECKPOINT_DIR, Disk, OpenMode, Seal};
 
 /// A snapshot that is being received into its own file. Dropping the stage removes the file.
 ///
