@@ -229,8 +229,8 @@ fn walk(
     options: &AuditOptions,
     mut each: impl FnMut(LogItem, Decided<'_>) -> Result<(), StoredAuditError>,
 ) -> Result<AuditReport, StoredAuditError> {
-    let AuditOptions { group, tip } = options;
-    let (Stored { data_dir, reader, .. }, mark) = (stored, stored.mark(*group)?);
+    let (group, tip) = (options.group, &options.tip);
+    let (Stored { data_dir, reader, .. }, mark) = (stored, stored.mark(group)?);
     let first = reader.first(group).max(1);
     let audit = match first {
         1 => Audit::new(genesis, group.number()),

@@ -149,7 +149,8 @@ async fn writer_that_outruns_a_checkpoint_waits_for_it() {
     let driver = (Local, LocalConfig::default());
     let cluster = open(Nodes::with_driver(driver, 1, Durability::Disk, machine)).await;
     let node = cluster.node(N1);
-    node.propose(Frame::open_session(OTHER_SESSION, shard()), LONG).await.unwrap();
+    let opened = node.propose(Frame::open_session(OTHER_SESSION, shard()), LONG).await;
+    assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
     let writer = async {
         for serial in 1..=FRAMES {
             let frame = frame(SESSION, serial, serial, vec![7; FRAME_BYTES as usize]);
