@@ -14,7 +14,6 @@ use quorate::{GroupId, NodeId};
 use quorate_driver_api::{EngineDriver as _, Input, Opening, Output};
 use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
-use quorate_replicator::GroupId;
 use quorate_storage::{
     Body, DataDir, DataMode, Entry, Identity, LogConfig, RealDisk, Record, Recovered, Tag,
 };

@@ -125,7 +125,7 @@ impl Replica {
     /// Lets time pass, delivers a batch, and asks for a checkpoint and a comparison.
     fn step(&mut self) {
         self.now += Now::from_millis(300);
-        self.core.input(engine::Input::Waiting);
+        self.core.input(quorate_driver_api::Input::Waiting);
         self.turn();
         let deadline = self.now + Now::from_secs(1);
         self.core.request_checkpoint(deadline, (), &mut self.effects);
@@ -181,8 +181,8 @@ impl<const TRUSTS_PEERS: bool> EngineDriver for Feeder<TRUSTS_PEERS> {
 }
 
 impl<const TRUSTS_PEERS: bool> Engine for Feeder<TRUSTS_PEERS> {
-    fn step(&mut self, _: Now, input: engine::Input, out: &mut Output) {
-        if !matches!(input, engine::Input::Waiting) || self.last == PANICS_AT {
+    fn step(&mut self, _: Now, input: quorate_driver_api::Input, out: &mut Output) {
+        if !matches!(input, quorate_driver_api::Input::Waiting) || self.last == PANICS_AT {
             return;
         }
         self.last += 1;

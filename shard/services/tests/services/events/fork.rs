@@ -17,7 +17,7 @@ fn restored() -> Harness {
     for _ in 0..2 {
         let _ = harness.append("a", 1).unwrap();
     }
-    harness.recover(NOW);
+    harness.restore_events(NOW);
     let _ = harness.append("a", 2).unwrap();
     harness
 }
@@ -26,7 +26,7 @@ fn restored() -> Harness {
 fn only_a_position_of_a_lost_timeline_is_reported() {
     let mut harness = restored();
     // The first jump must still be known after a second one.
-    harness.recover(NOW + 1);
+    harness.restore_events(NOW + 1);
     let read = |revision| {
         let feed = harness.follow(Place { revision, number: revision }, Filter::default());
         (feed.lost, feed.events.len())

@@ -18,7 +18,7 @@ fn token(acquired: Acquired) -> u64 {
 fn holder_of_the_lost_timeline_cannot_renew_the_lock_of_a_new_holder() {
     let old = token(harness().acquire("ann", 100, 0));
     let mut recovered = harness();
-    recovered.recover(NOW);
+    recovered.restore_locks(NOW);
     let new = token(recovered.acquire("bob", 100, 0));
     assert!(new > old);
     assert_eq!(recovered.call(protocol::RENEW, &("a", old, 100)), Ok(false));
@@ -29,7 +29,7 @@ fn holder_of_the_lost_timeline_cannot_renew_the_lock_of_a_new_holder() {
 fn restored_grant_is_not_renewed_but_excludes_others_until_it_expires() {
     let mut harness = harness();
     let old = token(harness.acquire("ann", 100, 0));
-    harness.recover(NOW);
+    harness.restore_locks(NOW);
     assert_eq!(harness.call(protocol::RENEW, &("a", old, 500)), Ok(false));
     assert_eq!(harness.call(protocol::SET_METADATA, &("a", old, "leader")), Ok(false));
     assert!(matches!(harness.acquire("bob", 100, 500), Acquired::Waiting { left_ms: 100, .. }));
@@ -41,7 +41,7 @@ fn restored_grant_is_not_renewed_but_excludes_others_until_it_expires() {
 fn holder_resumes_a_restored_grant_with_a_new_token() {
     let mut harness = harness();
     token(harness.acquire("ann", 100, 0));
-    harness.recover(NOW);
+    harness.restore_locks(NOW);
     let new = NOW * 1_000_000 + 1;
     assert_eq!(harness.acquire("ann", 10, 0), Acquired::Granted { token: new, left_ms: 100 });
     assert_eq!(token(harness.acquire("ann", 10, 0)), new);
@@ -52,7 +52,7 @@ fn restored_lease_can_only_end() {
     let mut harness = harness();
     let lease = harness.grant_lease(100);
     harness.acquire_in(lease, "a", "ann").unwrap();
-    harness.recover(NOW);
+    harness.restore_locks(NOW);
     assert_eq!(harness.call(protocol::KEEP_ALIVE, &lease), Ok(None::<u64>));
     assert_eq!(harness.acquire_in(lease, "b", "ann"), None);
     assert_eq!(harness.call(protocol::REVOKE_LEASE, &lease), Ok(true));

@@ -84,7 +84,7 @@ impl Harness {
     }
 
     /// Restarts in a new timeline, as after a restore at `seconds` of calendar time.
-    pub(crate) fn recover(&mut self, seconds: u64) {
+    pub(crate) fn restore_locks(&mut self, seconds: u64) {
         self.fork(seconds);
         self.restart(builder());
     }
