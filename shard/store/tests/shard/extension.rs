@@ -1,9 +1,10 @@
 //! Custom extensions next to the KV, such as counters that decay.
 
 use std::ops::{Bound, RangeInclusive};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use proptest::prelude::*;
-use quorate_replicator::{Bytes, LogTime, StateMachine};
+use quorate_replicator::{Bytes, LogTime, ReadError, StateMachine};
 use quorate_shard::kv::Op;
 use quorate_shard::limits::KEY_BYTES_MAX;
 use quorate_shard::{
@@ -394,4 +395,43 @@ proptest! {
         restarted.checkpoint();
         prop_assert_eq!(steady.store, restarted.store);
     }
+}
+
+/// Writes a row, and panics before the operation is complete.
+#[derive(Debug)]
+struct Panics;
+
+impl Extension for Panics {
+    fn name(&self) -> &'static str {
+        "panics"
+    }
+
+    fn kinds(&self) -> RangeInclusive<u16> {
+        ADD..=ADD
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        const { &[Table::new(COUNTERS)] }
+    }
+
+    fn apply(
+        &self,
+        _: u16,
+        _: &[u8],
+        context: &mut ShardContext<'_>,
+        _: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        context.put(COUNTERS, b"half", None, &[])?;
+        panic!("halfway");
+    }
+}
+
+#[test]
+fn read_after_a_panic_in_apply_is_faulted() {
+    let (mut harness, orders) = (Harness::new(Shards::builder().extension(Panics)), shard("a/b"));
+    harness.op(&orders, Op::put(b"key", b"value").encode());
+    let apply = AssertUnwindSafe(|| harness.op(&orders, envelope::encode_op(ADD, &())));
+    catch_unwind(apply).unwrap_err();
+    let read = harness.shards.kv().get(&orders, b"key");
+    assert!(matches!(read, Err(ReadError::Faulted { .. })), "{read:?}");
 }
