@@ -3,10 +3,11 @@
 use std::io;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_replicator::{Backend, Durability};
 use quorate_shard::{ColdFile, ColdLimits, Shards, ShardsBuilder};
 use quorate_storage::{Disk as _, DiskFile, OpenMode, RealDisk};
@@ -125,7 +126,7 @@ impl Cooler {
 
     /// Ends the thread, and waits for its current sweep.
     pub(crate) fn stop(&self) {
-        let running = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let running = self.0.lock().take();
         if let Some((stop, thread)) = running {
             drop(stop);
             // The panic hook has reported a panic, and the namespaces stayed in memory.

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::Durability;
 
 use crate::{Config, NodeConfig};
@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The directories of the nodes that were dropped without being closed.
 fn dropped() -> MutexGuard<'static, BTreeSet<PathBuf>> {
     static DROPPED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
-    DROPPED.lock().unwrap_or_else(PoisonError::into_inner)
+    DROPPED.lock()
 }
 
 fn path_of(config: &Config) -> Option<PathBuf> {

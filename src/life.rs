@@ -2,9 +2,10 @@
 
 mod stages;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_client::{LifeCycle, Stage};
 use quorate_replicator::{
     Backend, BackendExt as _, Consistency, Durability, GroupStatus, Health, NodeId, OpenError,
@@ -124,7 +125,7 @@ impl Life {
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        self.stages().has_ended()
+        self.stages.lock().has_ended()
     }
 
     /// Gives a node that has caught up some time to become ready, too.
@@ -165,7 +166,7 @@ impl Life {
         }
         self.handle(Event::CaughtUp(self.observe()?));
         loop {
-            let is_settled = self.stages().is_settled();
+            let is_settled = self.stages.lock().is_settled();
             sleep(INTERVALS[usize::from(is_settled || self.has_ended())]).await;
             // The health is cheaper than the status of all groups.
             let is_usual = is_settled && self.backend.upgrade()?.health() == Health::Ready;
@@ -174,13 +175,9 @@ impl Life {
         }
     }
 
-    fn stages(&self) -> MutexGuard<'_, Stages> {
-        self.stages.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn handle(&self, event: Event) {
         // The lock keeps an older stage from being published after a newer one.
-        let mut stages = self.stages();
+        let mut stages = self.stages.lock();
         let stage = stages.handle(event);
         if stage == Stage::Removed && self.cycle.stage() != stage {
             tracing::warn!(
@@ -279,7 +276,7 @@ impl Life {
         loop {
             let stage = self.cycle.stage();
             let policy_version = self.policy_version();
-            let text = self.stages().text(stage, policy_version);
+            let text = self.stages.lock().text(stage, policy_version);
             if let Some(text) = text {
                 self.reports.set(ProblemKind::StageNotStored, file.write(&text).await.err());
             }

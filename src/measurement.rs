@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The present value of one series; see [`Node::measure`](crate::Node::measure).
 ///
@@ -50,13 +52,13 @@ pub(crate) struct Sources(Mutex<BTreeMap<String, Source>>);
 
 impl Sources {
     pub(crate) fn set(&self, service: &str, source: Source) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(service.into(), source);
+        self.0.lock().insert(service.into(), source);
     }
 
     /// Returns all measurements, sorted by name.
     pub(crate) fn read(&self) -> Vec<Measurement> {
         // A source is the application's code, and runs without the lock.
-        let sources = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sources = self.0.lock().clone();
         let mut all: Vec<_> = sources.values().flat_map(|source| source()).collect();
         all.sort_by_key(|measurement| measurement.name);
         all

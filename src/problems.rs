@@ -9,9 +9,10 @@
 //! The thresholds are those of the alert rules in `deploy/monitoring`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::limits::SESSIONS_MAX;
 use quorate_replicator::{Backend, BackupMetrics, Metrics, Problem, Status, Transport, Voting};
 use quorate_shard::{Shards, StateLimit};
@@ -46,7 +47,7 @@ pub(crate) struct Reports {
 
 impl Reports {
     pub(crate) fn set(&self, kind: ProblemKind, message: Option<String>) {
-        let mut failures = lock(&self.failures);
+        let mut failures = self.failures.lock();
         match message {
             Some(message) => failures.insert(kind, message),
             None => failures.remove(&kind),
@@ -60,33 +61,28 @@ impl Reports {
     }
 
     pub(crate) fn set_backups(&self, metrics: Option<BackupMetrics>) {
-        let mut backups = lock(&self.backups);
+        let mut backups = self.backups.lock();
         let since = backups.map_or_else(SystemTime::now, |(_, since)| since);
         *backups = metrics.map(|metrics| (metrics, since));
     }
 
     pub(crate) fn backups(&self) -> Option<BackupMetrics> {
-        lock(&self.backups).map(|(metrics, _)| metrics)
+        self.backups.lock().map(|(metrics, _)| metrics)
     }
 
     pub(crate) fn port_certificates(
         &self,
     ) -> MutexGuard<'_, BTreeMap<&'static str, (SystemTime, SystemTime)>> {
-        lock(&self.port_certificates)
+        self.port_certificates.lock()
     }
 
     fn overdue_backup(&self) -> Found {
-        let (backups, since) = (*lock(&self.backups))?;
+        let (backups, since) = (*self.backups.lock())?;
         let age = backups.newest.unwrap_or(since).elapsed().ok()?;
         (age > backups.interval.saturating_mul(2)).then(|| {
             (ProblemKind::BackupOverdue, "there is no backup from the last two intervals".into())
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every update is a single step, so poisoning is harmless.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The parts of a node that can have a problem.
@@ -155,7 +151,7 @@ impl Problems {
             #[cfg(feature = "quic")]
             shards.and_then(stalled_clients),
         ];
-        let mut found = lock(&self.reports.failures).clone();
+        let mut found = self.reports.failures.lock().clone();
         found.extend(observed.into_iter().flatten());
         let problem = |(kind, message): (ProblemKind, _)| {
             let mut problem = kind.problem(message);

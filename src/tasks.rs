@@ -2,9 +2,10 @@
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 
+use parking_lot::Mutex;
 use quorate_replicator::Backend;
 use tokio::task::JoinSet;
 
@@ -25,7 +26,7 @@ impl Tasks {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.lock().spawn(self.guard(task));
+        self.running.lock().spawn(self.guard(task));
     }
 
     /// Makes a panic of `task` stop the node, which would otherwise seem alive without it. tokio
@@ -59,12 +60,7 @@ impl Tasks {
     }
 
     pub(crate) fn stop(&self) {
-        self.lock().abort_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, JoinSet<()>> {
-        // Every update is a single step, so poisoning is harmless.
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock().abort_all();
     }
 }
 

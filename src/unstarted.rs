@@ -2,9 +2,10 @@
 //!
 //! Other crates run them, so the node can only notice that they are missing.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{Clock, Problem};
 
 use crate::Config;
@@ -63,7 +64,6 @@ impl Unstarted {
     }
 
     fn keys(&self) -> MutexGuard<'_, Vec<&'static str>> {
-        // Every update is a single step, so poisoning is harmless.
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keys.lock()
     }
 }

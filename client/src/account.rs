@@ -6,23 +6,22 @@
 
 mod budget;
 mod lease;
-mod mutex;
 mod pace;
 mod stalls;
 mod tally;
 mod turns;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_shard::effort::Accountant;
 
 pub use budget::{Budget, Share};
 use lease::Lease;
 pub use lease::WRITE_LEASE;
-use mutex::lock;
 use pace::{Pace, Rivalry};
 pub use stalls::{Holder, Transfer, Transfers};
 use tally::Tally;
@@ -121,7 +120,7 @@ impl Accounts {
     }
 
     pub(crate) fn of(&self, principal: &str) -> Arc<Account> {
-        let mut all = lock(&self.all);
+        let mut all = self.all.lock();
         if let Some(known) = all.get(principal) {
             return Arc::clone(known);
         }

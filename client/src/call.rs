@@ -4,10 +4,11 @@
 //! the calls that are overdue. A call has no task or timer of its own.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::ShardKey;
 use quorate_transport_quic::{Lane, LaneReceiver, LaneSender};
 use tokio::sync::{Notify, oneshot};
@@ -121,8 +122,7 @@ impl Pending {
 
 impl Waiting {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        // No code panics between two related updates, so poisoning is harmless.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Registers a call, and queues its request.

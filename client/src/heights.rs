@@ -1,7 +1,7 @@
 //! Caches the heights that a node sent on a lane, and the result of verifying them.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_certificate::{DecidedFrame, Header};
@@ -49,7 +49,7 @@ impl VerifiedHeight {
 
 impl Heights {
     pub(crate) fn add(&self, height: Height) {
-        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.0.lock();
         newest.bytes += height.size();
         newest.reported.push_back(Arc::new(ReportedHeight { height, verified: OnceCell::new() }));
         while newest.reported.len() > 2 * SENT_HEIGHTS_MAX
@@ -62,7 +62,7 @@ impl Heights {
 
     /// Returns the most recently received copy of this height.
     pub(crate) fn get(&self, group: GroupId, index: u64) -> Option<Arc<ReportedHeight>> {
-        let newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = self.0.lock();
         let is_match = |reported: &&Arc<ReportedHeight>| {
             (reported.height.group, reported.height.index) == (group, index)
         };

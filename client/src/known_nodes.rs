@@ -1,8 +1,9 @@
 //! The nodes that a client dials: those of its configuration, and those that it learns.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_replicator::NodeId;
 
 use crate::link::Link;
@@ -21,16 +22,16 @@ impl KnownNodes {
     }
 
     pub(crate) fn all(&self) -> BTreeMap<NodeId, String> {
-        self.lock().clone()
+        self.nodes.lock().clone()
     }
 
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
-        self.lock().get(&node).cloned()
+        self.nodes.lock().get(&node).cloned()
     }
 
     /// Takes the address at which `link` has reached its node.
     pub(crate) fn add(&self, link: &Link) {
-        self.lock().insert(link.node, link.address.clone());
+        self.nodes.lock().insert(link.node, link.address.clone());
     }
 
     /// Takes the members that the node of `link` reports. A node that is no member reports none.
@@ -38,7 +39,7 @@ impl KnownNodes {
         if self.seeds.is_empty() {
             return;
         }
-        let (members, mut nodes) = (link.members(), self.lock());
+        let (members, mut nodes) = (link.members(), self.nodes.lock());
         if !members.is_empty() {
             *nodes = members;
         } else if !nodes.is_empty() {
@@ -46,10 +47,5 @@ impl KnownNodes {
         }
         // This address works, also if it is that of a tunnel.
         nodes.insert(link.node, link.address.clone());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        // A client can dial whatever the table holds, so poisoning is harmless.
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::limits::GROUPS_MAX;
 use quorate_replicator::{Backoff, Event, Health, NodeId, Status, Timeline};
 use tokio::sync::{broadcast, mpsc, watch};
@@ -118,8 +119,7 @@ impl Links {
     }
 
     fn task(&self) -> MutexGuard<'_, JoinSet<()>> {
-        // Every update is a single step, so poisoning is harmless.
-        self.task.lock().unwrap_or_else(PoisonError::into_inner)
+        self.task.lock()
     }
 
     /// Returns the link in use, if any, without checking whether it has just been lost.

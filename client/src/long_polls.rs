@@ -4,10 +4,10 @@
 //! of a poll, which frees its slot.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_replicator::{ReadError, Resource, ShardKey};
 use quorate_services::watch::{WatchOptions, sleep};
 use quorate_shard::kv::{KvReadError, LongPoll, ReadOptions, Reads as _, WaitingQuery};
@@ -113,7 +113,7 @@ impl<'a> LongPolls<'a> {
                 _ = cancelled => Err(ReadError::Timeout.into()),
                 reply = self.run(&shard, poll, options) => reply,
             };
-            self.running().remove(&number);
+            self.running.lock().remove(&number);
             reply
         }
     }
@@ -126,11 +126,11 @@ impl<'a> LongPolls<'a> {
         query: &[u8],
     ) -> Result<Option<(Poll, oneshot::Receiver<()>)>, Refusal> {
         if let (CANCEL_KIND, body) = envelope::open_op(query)? {
-            self.running().remove(&envelope::decode_body::<u64>(body)?);
+            self.running.lock().remove(&envelope::decode_body::<u64>(body)?);
             return Ok(None);
         }
         let (poll, (cancel, cancelled)) = (decode(query)?, oneshot::channel());
-        self.running().insert(number, cancel);
+        self.running.lock().insert(number, cancel);
         Ok(Some((poll, cancelled)))
     }
 
@@ -161,10 +161,5 @@ impl<'a> LongPolls<'a> {
                 Ok(reply.into())
             }
         }
-    }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<()>>> {
-        // Every update is a single step, so poisoning is harmless.
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,9 +1,10 @@
 //! The node's side of proofs, which link an accepted frame to a header that a quorum signed.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_certificate::FrameProofs;
 use quorate_replicator::{Backend, Decision, GroupId};
 use tokio::sync::OnceCell;
@@ -60,7 +61,7 @@ impl Proofs {
     /// Returns a batch, and prepares it unless it is cached.
     async fn batch(&self, key: BatchKey) -> PreparedBatch {
         let cell = {
-            let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut newest = self.newest.lock();
             match newest.iter().rev().find(|(known, _)| *known == key) {
                 Some((_, cell)) => Arc::clone(cell),
                 None => {
@@ -103,7 +104,7 @@ struct LaneHeights {
 impl Lane {
     /// Returns a message for each height of `batches` that was not yet sent on this lane.
     pub(crate) fn unsent_heights(&self, batches: &[PreparedBatch]) -> Vec<Bytes> {
-        let mut lane = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lane = self.0.lock();
         let mut unsent_heights = Vec::new();
         for Batch { height, .. } in batches.iter().filter_map(|batch| batch.get()) {
             let key = (height.group, height.index);

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{
     Admin, AdminError, Backend, BackupRequest, BackupSource, BackupSourceError, Capabilities,
     CloseError, Consistency, Cursor, DecidedBatch, Decision, ErrorKind, Event, EventStream, Frame,
@@ -24,16 +25,15 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{field, trace_span};
 
-use crate::backup;
 use crate::call::Unanswered;
 use crate::confirm::{Merge, Validators};
 use crate::link::Link;
 use crate::links::{ConnectionState, Links, NoLink};
 use crate::protocol::{self, Malformed, REQUEST_BYTES_MAX, ReadFailure, Request};
 use crate::refusals::{Confirmer, NeverApplied};
-use crate::subscribe;
 use crate::transport::Network;
 use crate::trust::{Decisions, Trust, VerifyError};
+use crate::{backup, subscribe};
 
 /// Delay before a retry after a transient error.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -173,8 +173,7 @@ impl Remote {
     }
 
     pub(crate) fn longer_history(&self) -> MutexGuard<'_, Option<Arc<Link>>> {
-        // Every update is a single step, so poisoning is harmless.
-        self.longer_history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.longer_history.lock()
     }
 
     /// Finds a node that can prove the configured `known_changes`.

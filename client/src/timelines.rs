@@ -1,7 +1,8 @@
 //! Keeps a client from using both halves of a cluster that a recovery has split.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_replicator::Timeline;
 
 /// The newest timeline that any node has reported to this client.
@@ -24,8 +25,7 @@ impl Timelines {
     /// Follows a node into a newer timeline, and refuses a node in an older one.
     pub(crate) fn check(&self, found: Timeline) -> Result<(), String> {
         let Some(newest) = &self.0 else { return Ok(()) };
-        // An update is a single step, so poisoning is harmless.
-        let mut newest = newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = newest.lock();
         if (found.began(), found.id) < (newest.began(), newest.id) {
             return Err(format!(
                 "the node is in timeline {found}, but a restore or recovery has replaced that with \

@@ -10,10 +10,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_certificate::{
     BodyKind, CallFrame, CallKey, Decided, DecidedFrame, FrameProof, Genesis, Header, HistoryError,
     ProvenFrame, Tip, ValidatorHistory,
@@ -84,13 +85,8 @@ impl Trust {
         signer(key, self.principal_key.clone(), groups).map(Some)
     }
 
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, Validators>> {
-        // Updates are all-or-nothing, so poisoning is harmless.
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn of<T>(&self, group: GroupId, look: impl FnOnce(&mut Validators) -> T) -> T {
-        let mut groups = self.groups();
+        let mut groups = self.groups.lock();
         look(groups.entry(group).or_insert_with(|| Validators::new(&self.genesis, group)))
     }
 

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_core::Stream;
+use parking_lot::Mutex;
 
 use crate::{
     Accepted, Cursor, Handler, HandlerError, SubscribeError, Subscription, SubscriptionEnd,
@@ -91,9 +92,8 @@ struct HandoverState {
 }
 
 impl Handover {
-    fn lock(&self) -> std::sync::MutexGuard<'_, HandoverState> {
-        // Nothing panics while the lock is held, so the state is consistent even if poisoned.
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, HandoverState> {
+        self.0.lock()
     }
 }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::{Accepted, Cursor, Handler, HandlerError};
 
+/// std's lock, because its poisoning keeps a closure that has panicked from running again.
 pub(crate) struct ClosureHandler<F>(Mutex<F>);
 
 impl<F> ClosureHandler<F> {

@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// The request of a method that is called in a `select!` loop, with a key that describes it.
 ///
@@ -40,7 +41,7 @@ impl<K, T> InFlight<K, T> {
     }
 
     fn request(&mut self) -> &mut Option<Request<K, T>> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
+        self.0.get_mut()
     }
 }
 

@@ -7,15 +7,15 @@ mod proposal;
 mod sequence;
 mod window;
 
-use std::fmt;
-use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 pub use self::attempt::Attempt;
-use self::attempt::{Ticket, Try, lock};
+use self::attempt::{Ticket, Try};
 pub use self::error::{SessionCloseError, SessionError};
 use self::pool::{Pool, PooledSession};
 pub use self::proposal::Proposal;
@@ -74,7 +74,7 @@ impl Session {
 
     /// Returns the id in current use. It changes when that id is full, has ended, or is closed.
     pub fn id(&self) -> SessionId {
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.keep_open();
         pool.current_id()
     }
@@ -325,7 +325,7 @@ impl Session {
     ///
     /// A dropped future may leave the session open in some groups, as an error does.
     pub async fn close(&self, within: Duration) -> Result<(), SessionCloseError> {
-        let sessions = lock(&self.pool).drain().map_err(signing_error)?;
+        let sessions = self.pool.lock().drain().map_err(signing_error)?;
         let mut closing = Vec::new();
         for close in sessions.iter().flat_map(PooledSession::close_frames) {
             closing.push(self.backend.propose(close.map_err(signing_error)?, within));
@@ -384,7 +384,7 @@ impl Session {
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
-            .field("id", &lock(&self.pool).current_id())
+            .field("id", &self.pool.lock().current_id())
             .finish_non_exhaustive()
     }
 }

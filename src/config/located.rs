@@ -1,8 +1,9 @@
 //! A TOML table deserializer that records the location of an error.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::de::{
     DeserializeSeed, Deserializer, IntoDeserializer, MapAccess, Visitor, value::StringDeserializer,
 };
@@ -24,11 +25,11 @@ pub(crate) struct ErrorLocation(Arc<Mutex<Range<usize>>>);
 impl ErrorLocation {
     /// Returns the byte range in the source text.
     pub(crate) fn span(&self) -> Range<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn set(&self, span: Range<usize>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = span;
+        *self.0.lock() = span;
     }
 }
 

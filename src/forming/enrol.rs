@@ -1,9 +1,10 @@
 //! Finds the id of a node whose data directory is empty.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_driver_raft::forming::{Enrolment, Introduction, Newcomer};
 use quorate_host::DamagedNode;
 use quorate_replicator::{Backoff, Bytes, NodeId};
@@ -132,8 +133,7 @@ struct Listener {
 
 impl Listener {
     fn newcomer(&self) -> MutexGuard<'_, Newcomer> {
-        // Every update is a single step, so poisoning is harmless.
-        self.newcomer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newcomer.lock()
     }
 }
 

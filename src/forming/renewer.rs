@@ -1,8 +1,9 @@
 //! Gives a node a new TLS certificate when the last one ages, or the secret or its address changes.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use quorate_transport_quic::{ClusterSecret, Secret};
 
 use super::settings::{Settings, VALIDITY_DAYS, identity, is_from_future, read_secret};
@@ -61,8 +62,7 @@ impl Renewer {
         let text = read_secret(&self.cluster).map_err(|error| error.to_string())?;
         let address = network.addresses().remove(&network.node());
         let not_after = network.identities().borrow().not_after();
-        // Every update is a single step, so poisoning is harmless.
-        let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut issued = self.issued.lock();
         if issued.0.expose() == text.expose()
             && issued.1 == address
             && now + LEFT_MIN < not_after

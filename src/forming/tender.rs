@@ -4,9 +4,10 @@
 //! address, and otherwise twice a minute.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
 use quorate_replicator::{Backend, Bytes, GroupStatus, NodeId, PeerState};
 use quorate_transport_quic::{Introductions, PeerStatus};
@@ -134,7 +135,7 @@ impl Tender {
             };
             let is_settled = self.is_settled(&observed);
             if is_settled {
-                self.state().book.retain(|node| own.members.contains(&node));
+                self.state.lock().book.retain(|node| own.members.contains(&node));
             }
             if !is_settled || self.is_due(&rounds, &observed) {
                 let answers = self.round(&own, &mut rounds).await?;
@@ -144,8 +145,9 @@ impl Tender {
                     troubles::of_seeds(&own, &answers, &self.settings.seeds()),
                 );
             }
-            let note = self.state().healer.notes().next().map(|(it, note)| format!("{it}: {note}"));
-            let text = self.state().book.to_string();
+            let note =
+                self.state.lock().healer.notes().next().map(|(it, note)| format!("{it}: {note}"));
+            let text = self.state.lock().book.to_string();
             let failure = addresses.write(text).await.err();
             troubles.set(ProblemKind::JoinFailing, note.or(failure).or(trouble));
             troubles.reports.set(ProblemKind::ClusterSplit, self.split());
@@ -155,7 +157,7 @@ impl Tender {
 
     /// Returns whether a round of introductions is due although this node is settled.
     fn is_due(&self, rounds: &Pacing, observed: &Observed) -> bool {
-        let (state, founders) = (self.state(), self.settings.secret.founders());
+        let (state, founders) = (self.state.lock(), self.settings.secret.founders());
         // A lone founder that has lost its disk must hear of its cluster before it founds another.
         let guards_founder = matches!(founders, [only] if state.book.get(self.node) != Some(only));
         rounds.misses > 0
@@ -167,7 +169,7 @@ impl Tender {
     }
 
     fn split(&self) -> Option<String> {
-        let rival = &mut self.state().rival;
+        let rival = &mut self.state.lock().rival;
         rival.take_if(|(_, at)| at.elapsed() >= SPLIT_ENDS_AFTER);
         Some(format!("the node at {} continues another history of this cluster", rival.as_ref()?.0))
     }
@@ -175,7 +177,7 @@ impl Tender {
     /// Introduces this node at all addresses that it knows, and takes in the answers.
     async fn round(&self, own: &Introduction, rounds: &mut Pacing) -> Option<Answers> {
         let mut addresses = self.settings.seeds();
-        addresses.extend(self.state().book.iter().map(|(_, address)| address.to_owned()));
+        addresses.extend(self.state.lock().book.iter().map(|(_, address)| address.to_owned()));
         // A restored or recovered cluster may be a test copy, which the production cluster must not
         // learn about. It therefore only probes addresses that are not known to be its own.
         let is_chosen =
@@ -198,9 +200,9 @@ impl Tender {
                 .filter(|it| it.address() == Some(at) && !own.is_foreign_to(it))?
                 .node
         });
-        self.state().dialled = dialled.collect();
+        self.state.lock().dialled = dialled.collect();
         if let Some(at) = troubles::rival(own, &answers, self.settings.secret.founders()) {
-            self.state().rival = Some((at.into(), Instant::now()));
+            self.state.lock().rival = Some((at.into(), Instant::now()));
         }
         let is_found = self.find_own_address(&answers, rounds.misses).await;
         let knows_address = |member: &NodeId| {
@@ -226,7 +228,7 @@ impl Tender {
                 (self.introduction(&observed), observed);
             connected.insert(self.node);
             let planned = {
-                let State { book, healer, .. } = &mut *self.state();
+                let State { book, healer, .. } = &mut *self.state.lock();
                 healer.hear(self.began.elapsed(), &own);
                 healer.plan(self.began.elapsed(), &groups, &connected, book)
             };
@@ -237,7 +239,7 @@ impl Tender {
                 Ok(()) => tracing::warn!(node = %self.node, "changed the members: {what}"),
                 Err(error) => {
                     tracing::info!(node = %self.node, "cannot {what} yet: {error}");
-                    self.state().healer.failed(node, format!("cannot {what}: {error}"));
+                    self.state.lock().healer.failed(node, format!("cannot {what}: {error}"));
                 }
             }
         }
@@ -246,7 +248,7 @@ impl Tender {
     /// On the leader, describes a voter that has been silent for too long. It is reported sooner if
     /// there are more voters than founders, which suggests that it has been replaced.
     fn silent_voter(&self, voters: &[NodeId]) -> Option<String> {
-        let (state, after) = (self.state(), self.settings.cluster.replace_after.max(SILENCE));
+        let (state, after) = (self.state.lock(), self.settings.cluster.replace_after.max(SILENCE));
         let has_grown = voters.len() > self.settings.secret.founders().len();
         let after = if has_grown { after.min(GRACE_PERIOD) } else { after };
         let node = voters
@@ -279,12 +281,12 @@ impl Tender {
     }
 
     fn introduction(&self, observed: &Observed) -> Introduction {
-        let founding = self.state().founding;
-        let dialled = Some(self.state().dialled.clone());
+        let founding = self.state.lock().founding;
+        let dialled = Some(self.state.lock().dialled.clone());
         let own =
             Introduction { node: Some(self.node), dialled, founding, ..self.settings.own.clone() };
         let mut own =
-            own.with_state(&observed.groups, observed.connected.clone(), &self.state().book);
+            own.with_state(&observed.groups, observed.connected.clone(), &self.state.lock().book);
         own.addresses.retain(|node| node != self.node || !observed.may_be_copy);
         if self.life.has_ended() {
             // This node no longer serves. It must neither spread its outdated list of members nor
@@ -317,7 +319,7 @@ impl Tender {
         } else if !own.believes(theirs) {
             return;
         }
-        let State { book, healer, .. } = &mut *self.state();
+        let State { book, healer, .. } = &mut *self.state.lock();
         healer.hear(self.began.elapsed(), theirs);
         book.merge(Some(self.node), &theirs.addresses);
         let peers = theirs.peers_for(&observed.groups[0]);
@@ -332,7 +334,7 @@ impl Tender {
     /// Notices if the member that this node waits for was recovered, or if this node has founded a
     /// cluster while the members of the first one were away.
     fn hear_foreigner(&self, own: &Introduction, theirs: &Introduction) {
-        let (mut state, join) = (self.state(), &self.settings.cluster.join);
+        let (mut state, join) = (self.state.lock(), &self.settings.cluster.join);
         let is_awaited = theirs.node.zip(theirs.address()).is_some_and(|(node, at)| {
             state.book.get(node) == Some(at) && (join.is_empty() || join.iter().any(|it| it == at))
         });
@@ -353,7 +355,7 @@ impl Tender {
         if !self.settings.cluster.advertise.is_empty() {
             return true;
         }
-        let book = self.state().book.clone();
+        let book = self.state.lock().book.clone();
         let of_others = book.iter().filter(|(node, _)| *node != self.node).map(|(_, it)| it);
         let founders = self.settings.secret.founders().iter().map(String::as_str);
         let process_at = |address: &str| Some(answers.get(address)?.as_ref().ok()?.process);
@@ -369,16 +371,11 @@ impl Tender {
         }
         if let Some(address) = address.filter(|it| book.get(self.node) != Some(it)) {
             tracing::info!(node = %self.node, "is reached at {address}");
-            self.state().book.set_own(self.node, &address);
+            self.state.lock().book.set_own(self.node, &address);
             self.network.set_address(self.node, address);
             return false;
         }
         found.is_some()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // No update depends on another, so poisoning is harmless.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -388,7 +385,7 @@ impl Introductions for Tender {
         let observed = self.observe().ok_or("the node is shutting down")?;
         self.hear(&theirs, &observed);
         let mut own = self.introduction(&observed);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if own.is_foreign_to(&theirs)
             && !theirs.members.is_empty()
             && own.address().is_some_and(|it| theirs.addresses.lists(it))

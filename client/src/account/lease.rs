@@ -3,12 +3,10 @@
 //! Only the receiving node sees a client's certificate, so the group cannot refuse the write of a
 //! revoked key. A node that lags or is cut off must therefore not propose it.
 
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
-
-use super::mutex::lock;
 
 /// How long a node proposes for a principal after it has begun a linearizable read barrier.
 pub const WRITE_LEASE: Duration = Duration::from_secs(2);
@@ -44,7 +42,7 @@ impl Lease {
     }
 
     fn times(&self) -> MutexGuard<'_, Option<Times>> {
-        lock(&self.0)
+        self.0.lock()
     }
 }
 

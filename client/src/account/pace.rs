@@ -5,13 +5,14 @@
 //! principal has a *rival*: another one that writes through any node, or reads at this one.
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use super::budget::{Budget, Share};
-use super::mutex::lock;
 use super::tally::Tally;
 
 /// The terms for a principal that has a rival. The maximum debt is below the usual timeout of a
@@ -55,7 +56,7 @@ impl Rivalry {
     pub(super) fn note_use(&self, principal: &str) {
         let user = self.hasher.hash_one(principal);
         if self.last_user.swap(user, Relaxed) != user {
-            *lock(&self.changed_at) = Some(Instant::now());
+            *self.changed_at.lock() = Some(Instant::now());
         }
     }
 }
@@ -93,7 +94,7 @@ impl Pace {
     }
 
     pub(super) fn charge(&self, work: Duration) {
-        let (mut series, now) = (lock(&self.series), Instant::now());
+        let (mut series, now) = (self.series.lock(), Instant::now());
         series.take_if(|it| it.beside_rivals + MEMORY + work < now);
         let series = series.get_or_insert(Series { began: now, beside_rivals: now, alone: now });
         BESIDE_RIVALS.charge(&mut series.beside_rivals, work, now);
@@ -102,9 +103,9 @@ impl Pace {
 
     /// Returns the debt, and the part of it that is not free.
     fn debt(&self) -> (Duration, Duration) {
-        let Some(series) = *lock(&self.series) else { return Default::default() };
+        let Some(series) = *self.series.lock() else { return Default::default() };
         let now = Instant::now();
-        let (paid_at, terms) = match *lock(&self.rivalry.changed_at) {
+        let (paid_at, terms) = match *self.rivalry.changed_at.lock() {
             Some(at) if at > series.began && now < at + MEMORY => {
                 (series.beside_rivals, BESIDE_RIVALS)
             }

@@ -1,13 +1,12 @@
 //! Tracks the clients for which the node waits, and disconnects those that have stalled longest.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use super::mutex::lock;
 
 /// A holder is *stalled* if none of its transfers has advanced for this long.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -39,7 +38,7 @@ impl Holder {
 
     fn is_stalled(&self, since: Instant, now: Instant) -> bool {
         now >= since + PATIENCE_BESIDE_OTHERS
-            || lock(&self.0.advanced_at).is_none_or(|at| now >= at + PATIENCE)
+            || self.0.advanced_at.lock().is_none_or(|at| now >= at + PATIENCE)
     }
 }
 
@@ -66,7 +65,7 @@ pub struct Transfer {
 impl Transfers {
     /// Notes that the node waits for `holder` from now on.
     pub fn begin(&self, holder: &Holder) -> Transfer {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         table.count += 1;
         let key = (Instant::now(), table.count);
         table.holders.insert(key, holder.clone());
@@ -75,7 +74,7 @@ impl Transfers {
 
     /// Evicts up to `max` holders, those that have stalled longest. Returns their number.
     pub(super) fn evict(&self, max: usize) -> usize {
-        let (table, now) = (lock(&self.0), Instant::now());
+        let (table, now) = (self.0.lock(), Instant::now());
         let old = table.holders.iter().take_while(|((since, _), _)| now >= *since + PATIENCE);
         let stalled = old.filter(|((since, _), holder)| holder.is_stalled(*since, now));
         stalled.filter(|(_, holder)| !holder.0.is_evicted.send_replace(true)).take(max).count()
@@ -85,10 +84,10 @@ impl Transfers {
 impl Transfer {
     /// Records that the transfer has made progress.
     pub fn advance(&self) {
-        let (mut table, mut key) = (lock(&self.all.0), lock(&self.key));
+        let (mut table, mut key) = (self.all.0.lock(), self.key.lock());
         if let Some(holder) = table.holders.remove(&key) {
             key.0 = Instant::now();
-            *lock(&holder.0.advanced_at) = Some(key.0);
+            *holder.0.advanced_at.lock() = Some(key.0);
             table.holders.insert(*key, holder);
         }
     }
@@ -96,8 +95,8 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        if let Some(holder) = lock(&self.all.0).holders.remove(&lock(&self.key)) {
-            *lock(&holder.0.advanced_at) = Some(Instant::now());
+        if let Some(holder) = self.all.0.lock().holders.remove(&self.key.lock()) {
+            *holder.0.advanced_at.lock() = Some(Instant::now());
         }
     }
 }

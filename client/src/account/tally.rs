@@ -1,13 +1,11 @@
 //! Counts and reports how often a node's budgets have delayed calls or evicted clients.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use super::mutex::lock;
 
 /// The shortest time between two warnings, and how long the node lists each among its problems.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -27,12 +25,12 @@ impl Tally {
                 "stalled clients of {owner} held memory that others needed, and were disconnected"
             );
             tracing::warn!("{report}");
-            *lock(&self.report) = Some((Instant::now(), report));
+            *self.report.lock() = Some((Instant::now(), report));
         }
     }
 
     pub(super) fn recent_report(&self) -> Option<String> {
-        let last = lock(&self.report);
+        let last = self.report.lock();
         last.as_ref().filter(|(at, _)| at.elapsed() < REPORT_INTERVAL).map(|(_, it)| it.clone())
     }
 }

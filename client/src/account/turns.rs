@@ -6,14 +6,13 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
-
-use super::mutex::lock;
 
 const SLICE_MICROS: u64 = 1000;
 
@@ -56,7 +55,7 @@ impl Turns {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Option<VecDeque<Waker>>> {
-        lock(&self.waiting)
+        self.waiting.lock()
     }
 }
 

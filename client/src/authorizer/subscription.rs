@@ -1,10 +1,11 @@
 //! Subscriptions that end when their principal loses its right.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{
     Accepted, Backend, Cursor, Handler, HandlerError, Position, Scope, SubscribeError,
     Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
@@ -85,8 +86,7 @@ impl AuthorizedHandler {
     }
 
     fn handled(&self) -> MutexGuard<'_, Cursor> {
-        // Every update is a single step, so poisoning is harmless.
-        self.handled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.handled.lock()
     }
 }
 

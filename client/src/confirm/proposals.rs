@@ -9,10 +9,11 @@
 //! refusal therefore counts only while every node that has got the frame has refused it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
 use quorate_replicator::frozen_text::FrozenText;
 use quorate_replicator::{Backoff, Decision, Frame, FrameRole, NodeId, Proof, ProposeError};
 use serde::de::DeserializeOwned;
@@ -71,7 +72,7 @@ impl Validators {
     ) -> Result<Vec<Report>, ProposeError> {
         // The nodes that may have taken the frames.
         let holders = Mutex::new(BTreeSet::new());
-        let holders = || holders.lock().unwrap_or_else(PoisonError::into_inner);
+        let holders = || holders.lock();
         let ask = |node, pause| {
             self.ask_noting(node, request, (pause, deadline), move || _ = holders().insert(node))
         };

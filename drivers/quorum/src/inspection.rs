@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quorate_certificate::{
     Certificate, ChainId, ChangeProposal, Evidence, FaultModel, Genesis, Signature, Validator,
     ValidatorSet, verify_header_by,
@@ -90,16 +91,14 @@ impl Inspection {
     /// Replaces the set of peers that may send a snapshot.
     pub(crate) fn expect_snapshots(&self, snapshot_senders: BTreeSet<NodeId>) {
         // Avoid the write lock: the set is almost always empty and unchanged.
-        if *self.snapshot_senders.read().unwrap_or_else(PoisonError::into_inner) != snapshot_senders
-        {
-            *self.snapshot_senders.write().unwrap_or_else(PoisonError::into_inner) =
-                snapshot_senders;
+        if *self.snapshot_senders.read() != snapshot_senders {
+            *self.snapshot_senders.write() = snapshot_senders;
         }
     }
 
     /// Advances to the height and validators of `mark`.
     pub(crate) fn follow(&self, mark: &Mark) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         known.height = mark.height + 1;
         // Compare epochs instead of sets: an epoch identifies its set, and sets are large.
         if known.validators.epoch() != mark.validators.epoch() {
@@ -114,7 +113,7 @@ impl Inspection {
 impl Inspector for Inspection {
     fn inspect(&self, from: NodeId, message: &Message) {
         let Ok(received) = PeerMessage::decode(&self.chain, message) else { return };
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         let is_known = |set: &ValidatorSet| set.get(from.number()).is_some();
         if !is_known(&known.validators) && !is_known(&known.next_validators) {
             return;
@@ -178,7 +177,7 @@ impl Inspector for Inspection {
     }
 
     fn wants_snapshot(&self, from: NodeId) -> bool {
-        self.snapshot_senders.read().unwrap_or_else(PoisonError::into_inner).contains(&from)
+        self.snapshot_senders.read().contains(&from)
     }
 
     fn wants_signed(&self) -> bool {
@@ -301,7 +300,7 @@ mod tests {
                     .unwrap(),
             )
         };
-        let validators = harness.inspection.known.read().unwrap().next_validators.clone();
+        let validators = harness.inspection.known.read().next_validators.clone();
         for (signer, is_valid) in [(3, true), (2, false)] {
             let approvals = BTreeMap::from([approve(2, 2), approve(3, signer)]);
             let before = harness.keys.cache().len();

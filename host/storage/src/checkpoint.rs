@@ -39,8 +39,10 @@ mod tables;
 
 use std::borrow::Borrow;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub use backend::FileBackend;
 pub use error::CheckpointError;
@@ -229,7 +231,7 @@ impl CheckpointStore {
         write: &CheckpointWrite,
         is_abandoned: &dyn Fn() -> bool,
     ) -> Result<bool, CheckpointError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         self.first_error.check()?;
         let Current { database, latest } = self.current().clone();
         let mut summary = Summary::default();
@@ -341,7 +343,7 @@ impl CheckpointStore {
         let damaged =
             |what: &str| CheckpointError::Damaged { path: path.clone(), what: what.to_owned() };
         // The pages come first: reading a corrupt one would look like a failure of the disk.
-        let current = self.current.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.get_mut();
         if let Some(database) = &mut current.database {
             let database = Arc::get_mut(database).ok_or(CheckpointError::Pinned)?;
             match check_pages(database, path) {
@@ -368,7 +370,7 @@ impl CheckpointStore {
         self.first_error.check()?;
         let (disk, path) = (Arc::clone(&self.disk), self.paths.stage.clone());
         let number = {
-            let mut last = self.stages.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = self.stages.lock();
             *last += 1;
             *last
         };
@@ -387,10 +389,10 @@ impl CheckpointStore {
     ///
     /// If a later stage has replaced the file of `staged`.
     pub fn install(&self, staged: Staged) -> Result<CheckpointMeta, CheckpointError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         self.first_error.check()?;
         let Staged { database, meta, summary, file } = staged;
-        let stages = *self.stages.lock().unwrap_or_else(PoisonError::into_inner);
+        let stages = *self.stages.lock();
         assert_eq!(file.number, stages, "only the latest stage can be installed");
         if let Some(newest) = self.latest()
             && meta.index < newest.index
@@ -425,7 +427,7 @@ impl CheckpointStore {
     /// As [`write`](Self::write).
     #[doc(hidden)]
     pub fn replace(&self, draft: Stage, meta: CheckpointMeta) -> Result<(), CheckpointError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         self.first_error.check()?;
         let summary = draft.summary();
         let Staged { database, meta, summary, file } = draft.finish(meta, summary)?;
@@ -469,7 +471,7 @@ impl CheckpointStore {
     /// [`open`](Self::open).
     pub fn recover(&mut self, reset: Option<Index>) -> Result<bool, CheckpointError> {
         self.first_error.check()?;
-        let current = self.current.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.get_mut();
         let newest = current.latest.as_ref().map_or(0, |(meta, _)| meta.index);
         let remove = |path: &str| match self.mode {
             CheckpointMode::Create => remove_if_exists(&*self.disk, path)
@@ -544,7 +546,7 @@ impl CheckpointStore {
     /// [`CheckpointError::Pinned`] if a pin exists, in which case nothing changes;
     /// [`CheckpointError::Faulted`] if the disk failed, now or before.
     pub fn compact(&self) -> Result<bool, CheckpointError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         self.first_error.check()?;
         if self.mode == CheckpointMode::ReadOnly {
             return Ok(false);
@@ -599,6 +601,6 @@ impl CheckpointStore {
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 }

@@ -15,7 +15,9 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{Retrying, is_lost, list_if_exists, open_if_exists, remove_if_exists};
 use crate::{Disk, DiskFile, OpenMode, replace_file};
@@ -85,7 +87,7 @@ impl Inventory {
     }
 
     fn lock(&self) -> MutexGuard<'static, ()> {
-        LOCKS[usize::from(self.store[0])].lock().unwrap_or_else(PoisonError::into_inner)
+        LOCKS[usize::from(self.store[0])].lock()
     }
 
     /// Returns the path of the guard file. Its name must begin like that of a log or checkpoint

@@ -1,11 +1,12 @@
 //! `quorate bench`: measures throughput and latency as clients see them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::{Kv, Session, ShardKey, Status};
 use serde_json::json;
@@ -106,7 +107,7 @@ struct Run {
 
 impl Run {
     fn measured(&self) -> MutexGuard<'_, Measured> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+        self.measured.lock()
     }
 
     /// Opens a session in each group, with a put. The callers report any failure.

@@ -2,18 +2,17 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use quorate::access::operation_of;
 use quorate::audit::{AuditOptions, StoredAuditError, prove};
 use quorate::certificate::{
     DecidedFrame, Genesis, PROOF_BYTES_MAX, PROOF_MAGIC, ProvenFrame, VerifiedProof, hex,
 };
 use quorate::kv::{Op, TransactionOp};
-use quorate::{Bytes, ReadError, builtin};
-use quorate::{Config, GroupId, ShardKey};
+use quorate::{Bytes, Config, GroupId, ReadError, ShardKey, builtin};
 use serde_json::{Value, json};
 
 use crate::cli::{Global, Output};
@@ -100,13 +99,13 @@ fn present_value(
         config,
         Some(&|_| {
             let (machine, shards) = extend(builtin::offline_shards(config)).build();
-            states.lock().unwrap_or_else(PoisonError::into_inner).push(shards);
+            states.lock().push(shards);
             Box::new(machine)
         }),
     );
     replayed.map_err(open::failure)?;
     let mut found = Vec::new();
-    for shards in states.into_inner().unwrap_or_else(PoisonError::into_inner) {
+    for shards in states.into_inner() {
         match shards.kv().get(shard, key.as_bytes()) {
             // Another group has the namespace.
             Err(ReadError::Moving { .. }) => {}

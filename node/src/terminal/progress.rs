@@ -3,11 +3,11 @@
 //! A process has at most one. Without a terminal on standard error, nothing is shown.
 
 use std::io::{self, IsTerminal as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fmt, fs};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressState, ProgressStyle};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::terminal::escape::one_line;
 
@@ -85,8 +85,7 @@ pub(crate) fn hide_while<T>(write: impl FnOnce() -> T) -> T {
 }
 
 fn shown() -> MutexGuard<'static, Option<ProgressBar>> {
-    // Every update is a single step, so poisoning is harmless.
-    SHOWN.lock().unwrap_or_else(PoisonError::into_inner)
+    SHOWN.lock()
 }
 
 /// Describes how much this process has read and written, if the system counts that.

@@ -1,11 +1,11 @@
 //! Writes messages and the log to standard error.
 
-use std::fmt;
 use std::io::{self, IsTerminal as _, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
-use std::thread;
+use std::sync::mpsc;
 use std::time::{Duration, SystemTime};
+use std::{fmt, thread};
 
+use parking_lot::{Mutex, MutexGuard};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, FormatFields, Writer};
@@ -137,8 +137,7 @@ pub(crate) fn flush() {
 }
 
 fn background() -> MutexGuard<'static, Option<Background>> {
-    // Every update is a single step, so poisoning is harmless.
-    BACKGROUND.lock().unwrap_or_else(PoisonError::into_inner)
+    BACKGROUND.lock()
 }
 
 /// Standard error, or the queue of the background thread. Each write is one message.

@@ -7,10 +7,11 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::ReadError;
 
@@ -100,13 +101,12 @@ impl ReadGate {
     pub fn close(self: Arc<Self>) -> Applying {
         let mut state = self.lock();
         state.is_closed = true;
-        drop(self.emptied.wait_while(state, |state| state.readers > 0));
+        self.emptied.wait_while(&mut state, |state| state.readers > 0);
         Applying(self)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Every update is a single step, so poisoning is harmless.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

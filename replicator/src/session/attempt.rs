@@ -1,9 +1,10 @@
 //! A frame that can be proposed repeatedly and is applied at most once.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::pool::{Pool, Start};
 use super::window::SerialState;
@@ -26,7 +27,7 @@ pub struct Attempt {
 impl Attempt {
     #[inline]
     pub(super) fn new(ticket: Arc<Ticket>, shard: &ShardKey, payload: Bytes) -> Self {
-        let state = lock(&ticket.state);
+        let state = ticket.state.lock();
         let shard = if state.is_redirected { shard.in_group(state.group) } else { shard.clone() };
         let frame = Frame::new(state.id, shard, payload);
         drop(state);
@@ -35,7 +36,7 @@ impl Attempt {
 
     /// Returns the frame as it is proposed.
     pub fn frame(&self) -> &Frame {
-        lock(&self.ticket.pool).keep_open();
+        self.ticket.pool.lock().keep_open();
         &self.frame
     }
 
@@ -80,7 +81,7 @@ impl Ticket {
     /// Returns a ticket for a new id in `group`. If the session knows that `shard` has moved, the
     /// ticket is for its new group.
     pub(super) fn new(pool: Arc<Mutex<Pool>>, group: GroupId, shard: Option<&ShardKey>) -> Self {
-        let mut locked = lock(&pool);
+        let mut locked = pool.lock();
         let moved_to = shard.and_then(|shard| locked.moved_to(shard));
         let (group, is_redirected) = (moved_to.unwrap_or(group), moved_to.is_some());
         let (id, signer) = locked.assign(group);
@@ -91,12 +92,12 @@ impl Ticket {
 
     /// Replaces the id `rejected` with one in `group`, to which `shard` has moved.
     pub(super) fn redirect(&self, rejected: FrameId, shard: &ShardKey, group: GroupId) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         // A clone of the attempt may have followed the move already.
         if state.id != rejected {
             return;
         }
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.set(state.group, rejected, SerialState::Finished);
         pool.record_move(shard, group);
         (state.id, state.signer) = pool.assign(group);
@@ -105,28 +106,28 @@ impl Ticket {
     }
 
     pub(super) fn id(&self) -> FrameId {
-        lock(&self.state).id
+        self.state.lock().id
     }
 
     pub(super) fn group(&self) -> GroupId {
-        lock(&self.state).group
+        self.state.lock().group
     }
 
     pub(super) fn may_commit(&self) -> bool {
-        lock(&self.state).may_commit()
+        self.state.lock().may_commit()
     }
 
     /// Replaces the id `ended`, whose session has ended. Returns `false` and keeps the id if the
     /// frame may already be committed with it.
     pub(super) fn renew(&self, ended: FrameId) -> io::Result<bool> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.id != ended {
             return Ok(true);
         }
         if state.may_commit() {
             return Ok(false);
         }
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.replace_ended(state.group, ended)?;
         (state.id, state.signer) = pool.assign(state.group);
         Ok(true)
@@ -135,14 +136,14 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
-        lock(&self.pool).set(state.group, state.id, SerialState::Finished);
+        let state = self.state.get_mut();
+        self.pool.lock().set(state.group, state.id, SerialState::Finished);
     }
 }
 
 impl fmt::Debug for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Ticket").field(&lock(&self.state).id).finish()
+        f.debug_tuple("Ticket").field(&self.state.lock().id).finish()
     }
 }
 
@@ -162,9 +163,9 @@ pub(super) struct Try<'a> {
 
 impl<'a> Try<'a> {
     pub(super) fn begin(ticket: &'a Arc<Ticket>) -> Self {
-        let mut state = lock(&ticket.state);
+        let mut state = ticket.state.lock();
         state.running += 1;
-        let start = lock(&ticket.pool).start(state.group, state.id);
+        let start = ticket.pool.lock().start(state.group, state.id);
         Self {
             ticket,
             id: state.id,
@@ -203,16 +204,11 @@ impl Drop for Try<'_> {
         if self.is_last {
             return;
         }
-        let mut state = lock(&self.ticket.state);
+        let mut state = self.ticket.state.lock();
         state.running -= 1;
         state.submitted |= self.submitted;
         if state.running == 0 {
-            lock(&self.ticket.pool).set(state.group, state.id, SerialState::Idle);
+            self.ticket.pool.lock().set(state.group, state.id, SerialState::Idle);
         }
     }
-}
-
-/// Locks a pool or a ticket. Neither can panic between two changes that belong together.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use quorate::Bytes;
 use tokio::sync::RwLock;
 
@@ -117,7 +118,7 @@ impl Repository {
     }
 
     pub(crate) fn leases(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leases.lock()
     }
 
     pub(crate) async fn manifest(&self, id: BackupId) -> Result<Manifest, BackupError> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -259,7 +259,7 @@ impl Front {
         if self.client.as_ref().is_some_and(|own| own != name) {
             return Err(DENIED.into());
         }
-        let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.tenants.lock();
         let (hubs, leader) = match tenants.get(name) {
             Some(known) => known.clone(),
             None => {

@@ -3,9 +3,10 @@
 //! It has *no leader* once no read has been confirmed for three seconds. Unlike the node's belief
 //! in a leader, that means the same under every driver.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate::Health;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -33,10 +34,6 @@ impl Leader {
         Arc::new(Self { tenant, is_lost: Mutex::default() })
     }
 
-    fn sender(&self) -> MutexGuard<'_, Option<watch::Sender<bool>>> {
-        self.is_lost.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Completes when the key space has no leader, and at once if that is known.
     pub(crate) async fn lost(self: Arc<Self>) {
         let start = || {
@@ -44,7 +41,7 @@ impl Leader {
             tokio::spawn(Arc::clone(&self).probe(is_lost.clone()));
             is_lost
         };
-        let mut is_lost = self.sender().get_or_insert_with(start).subscribe();
+        let mut is_lost = self.is_lost.lock().get_or_insert_with(start).subscribe();
         let _ = is_lost.wait_for(|is_lost| *is_lost).await;
     }
 
@@ -78,7 +75,8 @@ impl Leader {
             let now = failing_since.is_some_and(|since| since.elapsed() >= LEADERLESS_AFTER);
             is_lost.send_if_modified(|before| std::mem::replace(before, now) != now);
             sleep(PROBE_INTERVAL).await;
-            if self.sender().take_if(|it| failing_since.is_none() && it.is_closed()).is_some() {
+            if self.is_lost.lock().take_if(|it| failing_since.is_none() && it.is_closed()).is_some()
+            {
                 return;
             }
         }

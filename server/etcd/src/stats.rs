@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate::Measurement;
 use tonic::Code;
 
@@ -27,8 +27,7 @@ pub(crate) struct Stats {
 
 impl Stats {
     pub(crate) fn count_request(&self, method: &'static str) {
-        *self.requests.lock().unwrap_or_else(PoisonError::into_inner).entry(method).or_default() +=
-            1;
+        *self.requests.lock().entry(method).or_default() += 1;
     }
 
     pub(crate) fn count_failure(&self, code: Code) {
@@ -66,7 +65,7 @@ impl Stats {
                 &self.poll_failures,
             ),
         ];
-        for (method, count) in &*self.requests.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (method, count) in &*self.requests.lock() {
             let requests = Measurement::counter("quorate_etcd_requests", "etcd requests.", *count);
             all.push(requests.label("method", method));
         }

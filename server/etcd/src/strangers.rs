@@ -1,9 +1,9 @@
 //! Limits the requests that need no authentication, since anyone can send them.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -37,7 +37,7 @@ impl Strangers {
     async fn until_evicted(&self) {
         let (entry, evicted) = oneshot::channel();
         {
-            let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut latest = self.0.lock();
             latest.push_front(entry);
             latest.truncate(UNFINISHED_MAX);
         }

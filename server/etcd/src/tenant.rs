@@ -1,11 +1,12 @@
 //! The key space of one principal, as the services of the gateway reach it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate::access::Right;
 use quorate::account::{Account, Share};
 use quorate::etcd::protocol::{self, Failure, Summary};
@@ -55,7 +56,7 @@ impl Shared {
     /// Records the outcome of a background task. Ignores `Unavailable`, because the node already
     /// reports that it is unavailable.
     pub(crate) fn report(&self, task: &str, failure: Option<&Status>) {
-        let mut all = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.failures.lock();
         match failure.filter(|status| status.code() != Code::Unavailable) {
             None => drop(all.remove(task)),
             Some(status) => {

@@ -1,9 +1,10 @@
 //! Reports the key spaces that are closed for an import as a problem of the node.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use quorate::etcd::protocol::{self, Failure, Summary};
 use quorate::kv::{KvReadError, ReadOptions};
 use quorate::{Kv, Node, ProblemKind, ShardKey};
@@ -22,7 +23,7 @@ impl Closed {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeSet<ShardKey>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

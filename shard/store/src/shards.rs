@@ -5,10 +5,11 @@ pub(crate) mod survey;
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quorate_replicator::{Backend, Frame, GroupId, LogTime, Position, ReadError, Route, ShardKey};
 
 use crate::access::{
@@ -30,8 +31,7 @@ use crate::state::extension::TypesExtension;
 use crate::state::panics::catching;
 use crate::state::registry::Registry;
 use crate::state::status::of_group;
-use crate::state::{Codecs, Replicated, TypeStatus, wire};
-use crate::state::{reads, troubles};
+use crate::state::{Codecs, Replicated, TypeStatus, reads, troubles, wire};
 use crate::store::routing::placement::{Placement, Role};
 use crate::store::routing::route::route;
 use crate::store::scratch::status::ColdStatus;
@@ -180,7 +180,7 @@ impl Shards {
         answer: impl FnOnce(&World) -> Result<Bytes, Refusal>,
     ) -> Bytes {
         let group = shard.address().unwrap_or_else(|| self.home(shard));
-        let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
+        let worlds = self.worlds.read();
         let world = worlds.get(group.number() as usize);
         let world = world.ok_or_else(|| Refusal::malformed("its group does not exist"));
         world.and_then(|world| answer(world)).unwrap_or_else(|it| envelope::encode_refusal(&it))
@@ -348,7 +348,7 @@ impl Shards {
     /// Returns the status of each type in one group.
     #[doc(hidden)]
     pub fn types_of(&self, group: GroupId) -> Vec<TypeStatus> {
-        let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
+        let worlds = self.worlds.read();
         let of_world = |world: &Arc<World>| {
             of_group(group, world.types(), self.registry(), self.guards_database())
         };
@@ -551,17 +551,17 @@ impl Shards {
 
     /// Adds the next group's `World` and returns its index.
     pub(crate) fn add(&self, world: Arc<World>) -> usize {
-        let mut worlds = self.worlds.write().unwrap_or_else(PoisonError::into_inner);
+        let mut worlds = self.worlds.write();
         worlds.push(world);
         worlds.len() - 1
     }
 
     pub(crate) fn replace(&self, index: usize, world: Arc<World>) {
-        self.worlds.write().unwrap_or_else(PoisonError::into_inner)[index] = world;
+        self.worlds.write()[index] = world;
     }
 
     pub(crate) fn worlds(&self) -> Vec<Arc<World>> {
-        self.worlds.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.worlds.read().clone()
     }
 
     pub(crate) fn set_home_groups(&self, groups: u32) {
@@ -574,7 +574,7 @@ impl Shards {
     }
 
     pub(crate) fn home(&self, shard: &ShardKey) -> GroupId {
-        self.home_among(&self.worlds.read().unwrap_or_else(PoisonError::into_inner), shard)
+        self.home_among(&self.worlds.read(), shard)
     }
 
     #[inline]
@@ -585,7 +585,7 @@ impl Shards {
 
     /// Returns where a namespace is, or `None` if its home group knows of no move.
     pub(crate) fn route(&self, shard: &ShardKey) -> Option<Route> {
-        let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
+        let worlds = self.worlds.read();
         route_among(&worlds, self.home_among(&worlds, shard), shard)
     }
 
@@ -601,13 +601,13 @@ impl Shards {
     }
 
     pub(crate) fn placement(&self, group: GroupId, shard: &ShardKey) -> Option<Arc<Placement>> {
-        let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
+        let worlds = self.worlds.read();
         worlds.get(group.number() as usize)?.placements.get(shard)
     }
 
     /// Returns the group from which to read a namespace. The address of the key is ignored.
     pub(crate) fn world_of(&self, shard: &ShardKey) -> Result<Arc<World>, ReadError> {
-        let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
+        let worlds = self.worlds.read();
         let home = self.home_among(&worlds, shard);
         let group = route_among(&worlds, home, shard).map_or(Some(home), owner);
         Ok(Arc::clone(&worlds[group.ok_or_else(|| moving(shard))?.number() as usize]))

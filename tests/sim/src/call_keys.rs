@@ -1,8 +1,8 @@
 //! Client keys for signed frames: one deterministic key per session.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_certificate::{CallKey, Genesis, Scheme, SigningKey};
 use quorate_driver_quorum::simulation;
 use quorate_replicator::{Frame, SessionId, Signer};
@@ -28,13 +28,9 @@ impl CallKeys {
         Self { genesis, known: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, SessionKeys> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the id of the named session, creating its key on first use.
     pub(crate) fn session(&self, name: [u8; 16]) -> SessionId {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         if let Some(session) = known.sessions.get(&name) {
             return *session;
         }
@@ -50,7 +46,7 @@ impl CallKeys {
     /// Signs a call. All frames must belong to the same session.
     pub(crate) fn sign(&self, frames: &mut [Frame]) {
         let Some(session) = frames.first().map(|frame| frame.id.session) else { return };
-        let known = self.known();
+        let known = self.known.lock();
         let signer = known.signers.get(&session).expect("every session has a key");
         signer.sign(frames).expect("Ed25519 signing cannot fail");
     }

@@ -11,9 +11,10 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Frame, FrameId, GroupId, LogTime, Outcomes,
     RestoreError, ShardKey, StateMachine,
@@ -52,7 +53,7 @@ impl Checker {
     }
 
     fn state(&self) -> MutexGuard<'_, CheckerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns an independent copy for a driver switch, which may fail and discard its results.

@@ -45,7 +45,7 @@ mod workload;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_driver_api::{Admin, Input};
@@ -538,7 +538,7 @@ impl<'t> Cluster<'t> {
         machine.incarnation += 1;
         let incarnation = machine.incarnation;
         let local = machine.local(self.now);
-        machine.observations.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        machine.observations.lock().clear();
         let begin = StartParams {
             disk: &machine.disk,
             node: machine.id,

@@ -1,9 +1,10 @@
 //! The simulated network: its nodes, the wires between them, and their connectivity.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_replicator::{Inbound, NodeId, PeerState};
 use tokio::time::Instant;
 
@@ -62,7 +63,7 @@ impl Network {
 
     /// Returns a seed that no other transport of this network has.
     pub(crate) fn next_seed(&self) -> u64 {
-        let mut topology = self.topology();
+        let mut topology = self.topology.lock();
         topology.transports += 1;
         mix(mix(self.config.seed, 0), topology.transports)
     }
@@ -97,7 +98,7 @@ impl Network {
 
     /// Sets the faults of all present and future wires.
     pub(crate) fn set_faults(&self, faults: &LinkFaults) {
-        let mut topology = self.topology();
+        let mut topology = self.topology.lock();
         topology.faults = faults.clone();
         topology.wires.values().for_each(|wire| wire.set_faults(faults));
     }
@@ -107,11 +108,11 @@ impl Network {
     }
 
     pub(crate) fn wire(&self, from: NodeId, to: NodeId) -> Option<Arc<Wire>> {
-        self.topology().wires.get(&(from, to)).cloned()
+        self.topology.lock().wires.get(&(from, to)).cloned()
     }
 
     pub(crate) fn wires(&self) -> Vec<Arc<Wire>> {
-        self.topology().wires.values().cloned().collect()
+        self.topology.lock().wires.values().cloned().collect()
     }
 
     pub(crate) fn version(&self) -> u64 {
@@ -120,19 +121,19 @@ impl Network {
 
     /// Returns the outgoing wires of `from`, by receiver.
     pub(crate) fn routes(&self, from: NodeId) -> BTreeMap<NodeId, Arc<Wire>> {
-        let topology = self.topology();
+        let topology = self.topology.lock();
         let wires = topology.wires.iter().filter(|((sender, _), _)| *sender == from);
         wires.map(|((_, to), wire)| (*to, Arc::clone(wire))).collect()
     }
 
     /// Returns the transport of `node`, if it is connected.
     pub(crate) fn node(&self, node: NodeId) -> Option<Arc<Node>> {
-        self.topology().nodes.get(&node).cloned().flatten()
+        self.topology.lock().nodes.get(&node).cloned().flatten()
     }
 
     /// Returns the connection state between `node` and each other node.
     pub(crate) fn peers(&self, node: NodeId) -> Vec<(NodeId, PeerState)> {
-        let topology = self.topology();
+        let topology = self.topology.lock();
         let others = topology.nodes.keys().filter(|other| **other != node);
         others.map(|other| (*other, topology.state(node, *other))).collect()
     }
@@ -151,7 +152,7 @@ impl Network {
 
     /// Applies a network change, then updates all wires and nodes to match.
     fn change(&self, change: impl FnOnce(&mut Topology)) {
-        let mut topology = self.topology();
+        let mut topology = self.topology.lock();
         change(&mut topology);
         for ((from, to), wire) in &topology.wires {
             wire.set_open(topology.is_open(*from, *to), topology.is_open(*to, *from));
@@ -160,12 +161,6 @@ impl Network {
             let wires = topology.wires.iter().filter(|((_, to), _)| *to == node.id);
             node.attach(wires.map(|((from, _), wire)| (*from, Arc::clone(wire))));
         }
-    }
-
-    fn topology(&self) -> MutexGuard<'_, Topology> {
-        // No code panics in the middle of an update, so a poisoned lock still holds consistent
-        // data.
-        self.topology.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

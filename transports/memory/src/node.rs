@@ -1,9 +1,10 @@
 //! A node on the hub: its receiver and its delivery tasks.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_replicator::{Inbound, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -54,7 +55,7 @@ impl Node {
     /// Sets the receiver. Returns `false` if the node has closed. A second call panics, because it
     /// would be unclear which receiver gets each message.
     pub(crate) fn set_inbound(&self, inbound: Arc<dyn Inbound>) -> bool {
-        let mut receiving = self.receiving();
+        let mut receiving = self.receiving.lock();
         if receiving.tasks.is_none() {
             return false;
         }
@@ -74,13 +75,13 @@ impl Node {
     }
 
     pub(crate) fn inbound(&self) -> Option<Arc<dyn Inbound>> {
-        self.receiving().inbound.clone()
+        self.receiving.lock().inbound.clone()
     }
 
     /// Starts delivery tasks for new incoming wires and refreshes the peer states. The network
     /// calls this after each network change.
     pub(crate) fn attach(&self, wires: impl Iterator<Item = (NodeId, Arc<Wire>)>) {
-        let mut guard = self.receiving();
+        let mut guard = self.receiving.lock();
         let receiving = &mut *guard;
         if let (Some(inbound), Some(tasks)) = (&receiving.inbound, &mut receiving.tasks) {
             for (from, wire) in wires {
@@ -97,7 +98,7 @@ impl Node {
 
     /// Runs `task` until it ends or the node closes; drops it if the node has closed.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        if let Some(tasks) = &mut self.receiving().tasks {
+        if let Some(tasks) = &mut self.receiving.lock().tasks {
             // Reap finished tasks so that they do not accumulate.
             while tasks.try_join_next().is_some() {}
             tasks.spawn_on(task, &self.runtime);
@@ -118,7 +119,7 @@ impl Node {
     /// has already closed.
     pub(crate) fn mark_closed(&self) -> Option<JoinSet<()>> {
         let tasks = {
-            let mut receiving = self.receiving();
+            let mut receiving = self.receiving.lock();
             receiving.inbound = None;
             self.listening.store(false, Ordering::Release);
             receiving.tasks.take()?
@@ -141,10 +142,5 @@ impl Node {
     pub(crate) async fn ended(&self) {
         // The sender lives in this node, so waiting cannot fail.
         let _ = self.ended.subscribe().wait_for(|ended| *ended).await;
-    }
-
-    fn receiving(&self) -> MutexGuard<'_, Receiving> {
-        // Only the assertion in `set_inbound` can poison the lock, and it leaves the data intact.
-        self.receiving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,10 +1,11 @@
 //! The in-flight messages of one channel from one node to another.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{Channel, Inbound, NodeId, SendError};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -184,9 +185,7 @@ impl Pipe {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // No code panics in the middle of an update, so a poisoned lock still holds consistent
-        // data.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

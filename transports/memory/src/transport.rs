@@ -1,10 +1,11 @@
 //! One node's end of the hub.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
     BulkError, BulkOffer, BulkSource, Channel, Inbound, NodeId, PeerState, SendError, Transport,
@@ -42,14 +43,14 @@ impl MemoryTransport {
         let version = self.network.version();
         {
             // Nothing panics while the lock is held for writing.
-            let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+            let routes = self.routes.read();
             if routes.version == version {
                 return routes.wires.get(&to).map(with);
             }
         }
         let wires = self.network.routes(self.node.id);
         let found = wires.get(&to).map(with);
-        *self.routes.write().unwrap_or_else(PoisonError::into_inner) = Routes { version, wires };
+        *self.routes.write() = Routes { version, wires };
         found
     }
 }

@@ -2,9 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::NodeId;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -148,7 +149,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
     ///
     /// The identity is not this client's. The current one stays in use.
     pub fn reload_identity(&self, identity: Identity) -> Result<(), NetworkError> {
-        let (sockets, mut own) = (self.sockets(), self.identity());
+        let (sockets, mut own) = (self.sockets.lock(), self.identity());
         if identity.subject() != own.subject() {
             let problem = format!(
                 "the certificate belongs to {}, not to {}",
@@ -163,7 +164,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
     }
 
     fn identity(&self) -> MutexGuard<'_, Identity> {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+        self.identity.lock()
     }
 
     /// Dials the node at `host:port`, and returns after the hello exchange.
@@ -265,7 +266,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
         let watched = Arc::clone(&connection);
         let carrier = Carrier::new(connection, THIS_CLIENT, who, stall_timeout, Some(alive));
         let carrier = Arc::new(carrier);
-        self.sockets().track(&carrier);
+        self.sockets.lock().track(&carrier);
         let ends =
             end_when_useless(Arc::downgrade(&carrier), watched, node, certified.not_after, gone);
         self.tasks.spawn(ends);
@@ -281,7 +282,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
 
     /// Returns the endpoint for the address family of `to`, creating it if needed.
     fn endpoint(&self, to: SocketAddr) -> Result<Arc<dyn Endpoint>, ConnectError> {
-        let mut sockets = self.sockets();
+        let mut sockets = self.sockets.lock();
         if sockets.closed {
             return Err(ConnectError::Closed);
         }
@@ -304,7 +305,7 @@ impl<P: ?Sized> NetworkClient<P> {
     /// Closes the endpoints and returns them.
     fn begin_close(&self) -> Vec<Arc<dyn Endpoint>> {
         let closed = Sockets { closed: true, ..Sockets::default() };
-        let Sockets { v4, v6, carriers, .. } = std::mem::replace(&mut *self.sockets(), closed);
+        let Sockets { v4, v6, carriers, .. } = std::mem::replace(&mut *self.sockets.lock(), closed);
         let endpoints: Vec<_> = [v4, v6].into_iter().flatten().collect();
         let description = format!("client {} is shutting down", self.name);
         for endpoint in &endpoints {
@@ -315,11 +316,6 @@ impl<P: ?Sized> NetworkClient<P> {
             carrier.connection.close(CloseCode::Closed, &description);
         }
         endpoints
-    }
-
-    fn sockets(&self) -> MutexGuard<'_, Sockets> {
-        // Ignoring poison is safe: no code panics between two related updates.
-        self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

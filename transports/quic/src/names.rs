@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::join_unordered;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -34,8 +34,7 @@ struct Name {
 /// The table belongs to the process, like the resolver behind it.
 fn names() -> MutexGuard<'static, BTreeMap<String, watch::Sender<Name>>> {
     static NAMES: Mutex<BTreeMap<String, watch::Sender<Name>>> = Mutex::new(BTreeMap::new());
-    // Every update is a single step, so poisoning is harmless.
-    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
+    NAMES.lock()
 }
 
 /// Resolves `host:port` to at least one address. The error is a phrase to append to the address.

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorate_replicator::{ClusterId, Inbound, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -163,7 +164,7 @@ impl Node {
     }
 
     pub(crate) fn connected_clients(&self) -> MutexGuard<'_, ConnectedClients> {
-        self.connected_clients.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connected_clients.lock()
     }
 
     pub(crate) fn endpoint(&self) -> Option<Arc<dyn Endpoint>> {
@@ -172,16 +173,16 @@ impl Node {
 
     /// Returns a copy of the peer table.
     pub(crate) fn peers(&self) -> BTreeMap<NodeId, Arc<Peer>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.peers.read().clone()
     }
 
     pub(crate) fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.peers.read().get(&id).cloned()
     }
 
     /// Runs `with` on the peer, without cloning its `Arc`.
     pub(crate) fn with_peer<T>(&self, id: NodeId, with: impl FnOnce(&Peer) -> T) -> Option<T> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.read();
         peers.get(&id).map(|peer| with(peer))
     }
 
@@ -191,7 +192,7 @@ impl Node {
         if id == self.id {
             return None;
         }
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.write();
         if let Some(peer) = peers.get(&id) {
             peer.set_addresses(addresses);
             return None;
@@ -203,7 +204,7 @@ impl Node {
 
     /// Removes a peer, which ends its connection and its tasks.
     pub(crate) fn remove_peer(&self, id: NodeId) {
-        let removed = self.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        let removed = self.peers.write().remove(&id);
         if let Some(peer) = removed {
             let why = format!(
                 "{id} is not a peer of {} any more; add it to the members to reconnect it",
@@ -315,11 +316,11 @@ impl Node {
     }
 
     pub(crate) fn admission(&self) -> MutexGuard<'_, Admission> {
-        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admission.lock()
     }
 
     pub(crate) fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refusals.lock()
     }
 
     /// Records a refusal in the status, and logs it subject to a rate limit.
@@ -338,7 +339,7 @@ impl Node {
     }
 
     pub(crate) fn transfers(&self) -> MutexGuard<'_, Vec<Arc<Progress>>> {
-        self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transfers.lock()
     }
 
     pub(crate) fn trust_peers(&self) {
@@ -387,8 +388,7 @@ impl Node {
     }
 
     fn running(&self) -> MutexGuard<'_, Running> {
-        // Ignoring poison is safe: only `set_inbound` can panic, and it does so before its update.
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }
 

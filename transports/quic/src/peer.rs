@@ -1,8 +1,9 @@
 //! The local state for one peer.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use quorate_replicator::{Channel, NodeId, PeerState};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -99,7 +100,7 @@ impl Peer {
     }
 
     pub(crate) fn first_address(&self) -> String {
-        self.state().addresses[0].clone()
+        self.state.lock().addresses[0].clone()
     }
 
     /// Returns the address to dial next.
@@ -109,14 +110,14 @@ impl Peer {
 
     /// Returns the address to dial next, and how many dials to it have failed.
     pub(crate) fn next_address(&self) -> (String, usize) {
-        let state = self.state();
+        let state = self.state.lock();
         let count = state.addresses.len();
         (state.addresses[state.failed % count].clone(), state.failed / count)
     }
 
     /// Replaces the candidate addresses.
     pub(crate) fn set_addresses(&self, addresses: Vec<String>) {
-        let before = std::mem::replace(&mut self.state().addresses, addresses.clone());
+        let before = std::mem::replace(&mut self.state.lock().addresses, addresses.clone());
         if before != addresses {
             self.moved.notify_one();
         }
@@ -143,7 +144,7 @@ impl Peer {
     /// Marks the peer as permanently removed, and closes its connection.
     pub(crate) fn remove(&self, reason: &str) {
         let connection = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             // Every state change holds the lock, so a concurrent task cannot overwrite `Removed`.
             self.connection_state.send_replace(ConnectionState::Removed);
             state.connection.take()
@@ -157,11 +158,11 @@ impl Peer {
 
     /// Runs a closure on the peer's [`Contact`] under the lock.
     pub(crate) fn contact<T>(&self, ask: impl FnOnce(&mut Contact) -> T) -> T {
-        ask(&mut self.state().contact)
+        ask(&mut self.state.lock().contact)
     }
 
     pub(crate) fn hint_limit<T>(&self, ask: impl FnOnce(&mut HintLimit) -> T) -> T {
-        ask(&mut self.state().hint_limit)
+        ask(&mut self.state.lock().hint_limit)
     }
 
     /// Like [`contact`](Self::contact), but if `number` finds a generation in the result, activates
@@ -173,7 +174,7 @@ impl Peer {
         number: impl FnOnce(&T) -> Option<u64>,
     ) -> T {
         let (answer, before) = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let active = state.connection.as_ref();
             let active =
                 active.map(|it| Active { from: it.remote_address(), arrived: it.arrived() });
@@ -191,7 +192,7 @@ impl Peer {
 
     /// Marks the peer as connected. Returns `false` if `link` was replaced or the peer was removed.
     pub(crate) fn connected(&self, link: &Arc<Link>) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let is_active = state.contact.is_active(link.generation) && !self.is_removed();
         if is_active {
             self.connection_state.send_replace(ConnectionState::Connected(Arc::clone(link)));
@@ -202,7 +203,7 @@ impl Peer {
     /// Closes the active connection if it was established at `since` or later.
     pub(crate) fn close_if_newer(&self, since: Duration, code: CloseCode, reason: &str) {
         let connection = {
-            let state = self.state();
+            let state = self.state.lock();
             state.connection.clone().filter(|_| state.contact.linked_since() >= Some(since))
         };
         if let Some(connection) = connection {
@@ -213,7 +214,7 @@ impl Peer {
     /// Records a failed dial, and selects the next address.
     pub(crate) fn failed(&self, reason: String) {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.failed = state.failed.wrapping_add(1);
         }
         self.refused(reason);
@@ -221,7 +222,7 @@ impl Peer {
 
     /// Records a dial that has reached the peer, but has led to no connection.
     pub(crate) fn refused(&self, reason: String) {
-        let state = self.state();
+        let state = self.state.lock();
         // Do not overwrite the state of a connection that was established in the meantime.
         if !state.contact.is_linked() && !self.is_removed() {
             self.queues.iter().for_each(Queue::expire);
@@ -232,7 +233,7 @@ impl Peer {
     /// Records the end of the connection with this generation.
     pub(crate) fn lost(&self, generation: u64, reason: String) {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.contact.is_active(generation) {
                 state.connection = None;
                 state.contact.lost(generation);
@@ -268,11 +269,6 @@ impl Peer {
             sent,
             lost,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Ignoring poison is safe: no code panics between two related updates.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

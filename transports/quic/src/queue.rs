@@ -1,8 +1,7 @@
 //! The send queue for one peer and channel.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::SendError;
 use tokio::sync::Notify;
 
@@ -124,8 +123,7 @@ impl Queue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Ignoring poison is safe: no code panics between two related updates.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,8 +1,8 @@
 //! The background tasks of an endpoint, which stop when its node or client closes.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
 /// How long closing waits for the close to reach the remote ends. An end that misses it times out.
@@ -32,7 +32,7 @@ impl TaskSet {
 
     /// Returns the tasks without those that have finished, which would otherwise accumulate.
     fn reaped(&self) -> MutexGuard<'_, JoinSet<()>> {
-        let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.0.lock();
         while tasks.try_join_next().is_some() {}
         tasks
     }

@@ -1,8 +1,8 @@
 //! A rate limiter that several tasks share.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The maximum credit that accumulates while idle.
@@ -29,7 +29,7 @@ impl Throttle {
         let Some(rate) = self.per_second else { return };
         let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
         let until = {
-            let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut paid_at = self.paid_at.lock();
             let now = Instant::now();
             *paid_at = (*paid_at).max(now - BURST) + cost;
             *paid_at

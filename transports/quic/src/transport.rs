@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
     BulkError, BulkOffer, BulkSource, Channel, Inbound, Member, NodeId, PeerState, SendError,
@@ -161,7 +162,7 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     /// Replaces the table of peers and their `host:port`. Unlisted nodes are disconnected. This
     /// node's own entry is ignored.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, String>) {
-        let mut configured = self.configured();
+        let mut configured = self.configured.lock();
         for id in self.node.peers().into_keys().filter(|id| !peers.contains_key(id)) {
             self.node.remove_peer(id);
         }
@@ -174,14 +175,14 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     /// Adds a peer, or changes its address for future dials. An existing connection stays open.
     pub fn add_peer(&self, id: NodeId, address: impl Into<String>) {
         let address = address.into();
-        let mut configured = self.configured();
+        let mut configured = self.configured.lock();
         tasks::add_peer(&self.node, id, vec![address.clone()]);
         configured.insert(id, address);
     }
 
     /// Removes a peer: closes its connection, drops its queues, and refuses its future dials.
     pub fn remove_peer(&self, id: NodeId) {
-        let mut configured = self.configured();
+        let mut configured = self.configured.lock();
         self.node.remove_peer(id);
         configured.remove(&id);
     }
@@ -257,14 +258,15 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     pub fn addresses(&self) -> BTreeMap<NodeId, String> {
         let peers = self.node.peers().into_values();
         let mut addresses: BTreeMap<_, _> = peers.map(|it| (it.id, it.first_address())).collect();
-        addresses.extend(self.configured().get(&self.node.id).map(|at| (self.node.id, at.clone())));
+        addresses
+            .extend(self.configured.lock().get(&self.node.id).map(|at| (self.node.id, at.clone())));
         addresses
     }
 
     /// Like [`add_peer`](Self::add_peer), but makes no peer of a node that is none.
     #[doc(hidden)]
     pub fn set_address(&self, id: NodeId, address: String) {
-        let mut configured = self.configured();
+        let mut configured = self.configured.lock();
         if configured.insert(id, address.clone()).as_ref() != Some(&address) {
             self.node.with_peer(id, |peer| peer.set_addresses(vec![address]));
         }
@@ -344,11 +346,6 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
             tasks: node.tasks(),
         }
     }
-
-    fn configured(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        // Ignoring poison is safe: each update is a single step.
-        self.configured.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[async_trait]
@@ -372,7 +369,7 @@ impl<P: Protocol> Transport for NetworkTransport<P> {
     }
 
     fn members(&self, members: &[Member]) {
-        let configured = self.configured();
+        let configured = self.configured.lock();
         for id in self.node.peers().into_keys() {
             if members.iter().all(|member| member.node != id) {
                 self.node.remove_peer(id);

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use openraft::alias::{SnapshotOf, VoteOf};
@@ -57,7 +58,7 @@ async fn open() -> Vec<Node> {
         nodes.push(opened.await.expect("a node opens"));
     }
     let named = (1..).zip(nodes.iter().cloned());
-    network.0.lock().unwrap_or_else(PoisonError::into_inner).extend(named);
+    network.0.lock().extend(named);
     let members: BTreeSet<u64> = (1..=NODES).collect();
     nodes[0].initialize(members).await.expect("new nodes form a cluster");
     for node in &nodes {
@@ -78,7 +79,7 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, (): &()) -> Link {
-        let nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let nodes = self.0.lock();
         Link(nodes[&target].clone())
     }
 }

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::fmt::{self, Debug};
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use openraft::alias::{
@@ -68,7 +69,7 @@ struct Entries {
 
 impl Log {
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -171,7 +172,7 @@ impl RaftSnapshotBuilder<Types> for Counter {
     type SnapshotData = u64;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, u64>, io::Error> {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.lock();
         *newest = Some(self.state.clone());
         Ok(self.state.clone().snapshot())
     }
@@ -219,12 +220,12 @@ impl RaftStateMachine<Types> for Counter {
     ) -> Result<(), io::Error> {
         let membership = meta.last_membership.clone();
         self.state = State { count, applied: meta.last_log_id, membership };
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.state.clone());
+        *self.newest.lock() = Some(self.state.clone());
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, u64>>, io::Error> {
-        let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let newest = self.newest.lock().clone();
         Ok(newest.map(State::snapshot))
     }
 }

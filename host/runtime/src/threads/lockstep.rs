@@ -5,9 +5,10 @@
 //! rounds, jobs, flushes, checkpoints, log reads, snapshots, and the shutdown.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{Durability, Env, GroupId};
 use quorate_storage::{Disk, Health, Log, LogError, LogFeed, LogQueue, Record, Seq};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -194,5 +195,5 @@ impl SlowCheckpoints {
 }
 
 fn lock(shared: &Mutex<SlowCheckpoints>) -> MutexGuard<'_, SlowCheckpoints> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock()
 }

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 
+use parking_lot::Mutex;
 use quorate_host_core::{Answer, Results};
 
 use crate::disk::edits::ResultsFile;
@@ -69,7 +70,7 @@ impl ResultsWriter {
         self.held.fetch_add(1, SeqCst);
         self.jobs.send((group, results, answers)).expect("this writer has the receiver");
         let (files, held) = (Arc::clone(&self.files), Arc::clone(&self.held));
-        let run = Box::new(move || files.lock().unwrap_or_else(PoisonError::into_inner).run(&held));
+        let run = Box::new(move || files.lock().run(&held));
         match &mut self.worker {
             Worker::Inline(_) => run(),
             worker => after_rounds::defer(run).into_iter().for_each(|run| worker.submit(run)),

@@ -4,9 +4,10 @@
 //! node's threads. So the engine thread registers its next deadline as a tokio timer, and a
 //! blocking task runs while the node has work: tokio does not advance time during such a task.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_host_core::Effects;
 use quorate_replicator::{Clock, Durability, Env};
 use quorate_storage::Seq;
@@ -139,7 +140,7 @@ struct HoldState {
 
 impl Hold {
     fn state(&self) -> MutexGuard<'_, HoldState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

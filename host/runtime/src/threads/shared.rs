@@ -1,10 +1,11 @@
 //! State that rounds publish to other threads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_host_core::{HostCore, LAG_MAX};
 use quorate_replicator::{GroupMetrics, GroupStatus, Health, Metrics, NodeId, Role};
 use tokio::runtime::Handle;
@@ -120,12 +121,11 @@ impl Shared {
     }
 
     pub(crate) fn checkpoint_query(&self) -> MutexGuard<'_, CheckpointQuery> {
-        self.checkpoint_query.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checkpoint_query.lock()
     }
 
     pub(crate) fn status_cache(&self) -> MutexGuard<'_, StatusCache> {
-        // Every update is a single step, so a poisoned state is still consistent.
-        self.status_cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status_cache.lock()
     }
 }
 

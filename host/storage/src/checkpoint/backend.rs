@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
 use crate::DiskFile;
@@ -109,7 +109,7 @@ impl OverlayBackend {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Overlay) -> T) -> T {
-        act(&mut self.overlay.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.overlay.lock())
     }
 
     /// Reads a page from the underlying file.

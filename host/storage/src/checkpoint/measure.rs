@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{MutexGuard, PoisonError, TryLockError};
 
 use super::space::{CheckpointSpace, Measured};
 use super::tables::{HOST, MACHINE, growth_of};
@@ -12,7 +11,7 @@ use crate::OpenMode;
 impl CheckpointStore {
     /// Returns the last known size of the file. It does not use the disk.
     pub fn space(&self) -> CheckpointSpace {
-        let Measured { file_bytes, tree_bytes, unwritten_bytes, .. } = *self.measured();
+        let Measured { file_bytes, tree_bytes, unwritten_bytes, .. } = *self.measured.lock();
         let is_disk_full = self.first_error.is_disk_full.load(Relaxed);
         let unwritten_bytes = if is_disk_full { unwritten_bytes } else { 0 };
         let is_pinned = self.pins.any();
@@ -22,7 +21,7 @@ impl CheckpointStore {
     /// Like [`space`](Self::space), but first measures a file that is being written. A new file
     /// that a write is building counts, too.
     pub fn measure(&self) -> CheckpointSpace {
-        if !matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock)) {
+        if !self.writer.is_locked() {
             return self.space();
         }
         self.measure_file();
@@ -37,11 +36,11 @@ impl CheckpointStore {
     ///
     /// [`CheckpointError::Faulted`] if the file cannot be read.
     pub fn count_pages(&self) -> Result<(), CheckpointError> {
-        if self.measured().is_stale
+        if self.measured.lock().is_stale
             && let Some(pin) = self.pin()?
         {
             let tree_bytes = pin.tree_bytes()?;
-            let measured = &mut *self.measured();
+            let measured = &mut *self.measured.lock();
             (measured.tree_bytes, measured.grown_bytes, measured.is_stale) = (tree_bytes, 0, false);
         }
         Ok(())
@@ -53,14 +52,14 @@ impl CheckpointStore {
         let sums = self.current().database.as_ref().map(|it| it.sums());
         let Some(sums) = sums else { return };
         self.measure_file();
-        let measured = &mut *self.measured();
+        let measured = &mut *self.measured.lock();
         (measured.tree_bytes, measured.grown_bytes) = (sums.touched_bytes(), 0);
         measured.is_stale = is_written;
     }
 
     pub(super) fn measure_after_write(&self) {
         self.measure_file();
-        self.measured().is_stale = true;
+        self.measured.lock().is_stale = true;
     }
 
     /// Records the growth of a write that has met a full disk. The last figure stays if the file
@@ -68,7 +67,7 @@ impl CheckpointStore {
     pub(super) fn measure_unwritten(&self, [(_, machine), (_, host)]: &SortedChanges<'_>) {
         let Some(database) = self.current().database.clone() else { return };
         if let Ok(bytes) = growth_of(&database, [(MACHINE, machine), (HOST, host)]) {
-            self.measured().unwritten_bytes = bytes;
+            self.measured.lock().unwritten_bytes = bytes;
         }
     }
 
@@ -92,9 +91,9 @@ impl CheckpointStore {
             return Ok(());
         }
         // That bound stays if there is no file yet.
-        self.measured().unwritten_bytes = most;
+        self.measured.lock().unwritten_bytes = most;
         self.measure_unwritten(changes);
-        let growth = self.measured().unwritten_bytes;
+        let growth = self.measured.lock().unwritten_bytes;
         let [(_, machine), _] = changes;
         let frees = growth == 0 && machine.iter().any(|(_, value)| value.is_none());
         if !frees && self.space().reserve_bytes(growth) > free {
@@ -105,28 +104,24 @@ impl CheckpointStore {
     }
 
     pub(super) fn record_growth(&self, bytes: i64) {
-        self.measured().grown_bytes += bytes;
+        self.measured.lock().grown_bytes += bytes;
     }
 
     /// Estimates the size of the tree, without counting its pages.
     pub(super) fn estimated_tree_bytes(&self) -> u64 {
-        let Measured { tree_bytes, grown_bytes, .. } = *self.measured();
+        let Measured { tree_bytes, grown_bytes, .. } = *self.measured.lock();
         tree_bytes.saturating_add_signed(grown_bytes)
     }
 
     fn measure_file(&self) {
         // The last size stays if the file cannot be opened now.
         if let Ok(bytes) = self.allocated_bytes(&self.paths.file) {
-            self.measured().file_bytes = bytes;
+            self.measured.lock().file_bytes = bytes;
         }
     }
 
     fn allocated_bytes(&self, path: &str) -> io::Result<u64> {
         self.disk.open(path, OpenMode::Read)?.allocated_bytes()
-    }
-
-    fn measured(&self) -> MutexGuard<'_, Measured> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,7 +4,9 @@
 //! can make it panic twice, which aborts the process.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::backend::PAGE_BYTES;
 use crate::DiskFile;
@@ -33,7 +35,7 @@ impl PageSums {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<u32>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Compares the whole pages in `bytes` with their checksums, and learns the unknown ones.

@@ -1,9 +1,10 @@
 //! Reading a checkpoint while newer ones are written.
 
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use redb::{
     AccessGuard, ReadOnlyTable, ReadableDatabase, ReadableTable as _, ReadableTableMetadata as _,
 };
@@ -65,18 +66,14 @@ impl Pins {
         let is_older =
             |pin: &mut Weak<Inner>| pin.upgrade().is_some_and(|it| it.meta.index < index);
         let older: Vec<_> = self.live().extract_if(.., is_older).collect();
-        older.iter().filter_map(Weak::upgrade).for_each(|pin| *lock(&pin.tables) = None);
+        older.iter().filter_map(Weak::upgrade).for_each(|pin| *pin.tables.lock() = None);
     }
 
     fn live(&self) -> MutexGuard<'_, Vec<Weak<Inner>>> {
-        let mut pins = lock(&self.0);
+        let mut pins = self.0.lock();
         pins.retain(|pin| pin.strong_count() > 0);
         pins
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl std::fmt::Debug for Pin {
@@ -108,7 +105,7 @@ impl Pin {
     }
 
     fn tables(&self) -> Result<Arc<Tables>, CheckpointError> {
-        lock(&self.inner.tables).clone().ok_or(CheckpointError::Revoked)
+        self.inner.tables.lock().clone().ok_or(CheckpointError::Revoked)
     }
 
     pub(super) fn check_not_revoked(&self) -> Result<(), CheckpointError> {

@@ -1,6 +1,6 @@
 //! Checks the file of a checkpoint while its store is in use.
 
-use std::sync::{Arc, TryLockError, Weak};
+use std::sync::{Arc, Weak};
 
 use quorate_replicator::GroupId;
 
@@ -76,7 +76,7 @@ impl CheckpointStore {
     /// Begins a check, if there is a checkpoint. Fails with `Pinned` while one is being written.
     pub(crate) fn scan(&self) -> Result<Option<CheckpointScan>, CheckpointError> {
         let writer = self.writer.try_lock();
-        if matches!(writer, Err(TryLockError::WouldBlock)) {
+        if writer.is_none() {
             return Err(CheckpointError::Pinned);
         }
         if self.current().database.is_none() {

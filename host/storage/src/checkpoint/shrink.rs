@@ -1,7 +1,6 @@
 //! Gives back the space of a checkpoint whose state has shrunk, while its store is in use.
 
 use std::ops::Bound;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::pin::Table;
@@ -27,7 +26,7 @@ impl CheckpointStore {
     ///
     /// As [`write`](Self::write). The store goes on if only the new file has failed.
     pub fn shrink(&self, is_abandoned: &dyn Fn() -> bool) -> Result<bool, CheckpointError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         let Some(pin) = self.read_newest()? else { return Ok(false) };
         let file = self.disk.open(&self.paths.file, OpenMode::Read).and_then(|it| it.len());
         let bytes = file.map_err(CheckpointError::io(format!("measure {}", self.paths.file)))?;

@@ -1,6 +1,8 @@
 //! Receiving a snapshot.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::database::Database;
 use super::error::CheckpointError;
@@ -170,7 +172,7 @@ pub(super) struct StageFile {
 
 impl Drop for StageFile {
     fn drop(&mut self) {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.last.lock();
         if !self.is_kept && *last == self.number {
             // A leftover file only wastes space, and the next start removes it.
             let _ = remove_if_exists(&*self.disk, &self.path);

@@ -5,8 +5,10 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::RwLock;
 
 use super::{Disk, DiskFile, OpenMode};
 
@@ -38,7 +40,7 @@ impl Fence {
 
 impl Drop for Fence {
     fn drop(&mut self) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.0.write() = true;
     }
 }
 
@@ -47,7 +49,7 @@ fn unless_revoked<T>(
     is_revoked: &RwLock<bool>,
     act: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    let is_revoked = is_revoked.read().unwrap_or_else(PoisonError::into_inner);
+    let is_revoked = is_revoked.read();
     if *is_revoked {
         return Err(io::Error::other("the node that had this file open was closed"));
     }

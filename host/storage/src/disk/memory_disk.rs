@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
 
 use super::{Disk, DiskFile, OpenMode};
 
@@ -46,7 +48,7 @@ impl MemoryDisk {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Tree) -> T) -> T {
-        act(&mut self.tree.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.tree.lock())
     }
 }
 
@@ -144,7 +146,7 @@ impl Debug for MemoryFile {
 
 impl DiskFile for MemoryFile {
     fn read_at(&self, offset: u64, mut bytes: &mut [u8]) -> io::Result<()> {
-        let file = self.pages.read().unwrap_or_else(PoisonError::into_inner);
+        let file = self.pages.read();
         let end = offset.checked_add(bytes.len() as u64);
         if end.is_none_or(|end| end > file.len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -164,7 +166,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn write_at(&self, offset: u64, mut bytes: &[u8]) -> io::Result<()> {
-        let mut file = self.pages.write().unwrap_or_else(PoisonError::into_inner);
+        let mut file = self.pages.write();
         file.len = file.len.max(offset + bytes.len() as u64);
         let mut at = offset as usize;
         while !bytes.is_empty() {
@@ -189,11 +191,11 @@ impl DiskFile for MemoryFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.pages.read().unwrap_or_else(PoisonError::into_inner).len)
+        Ok(self.pages.read().len)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        let mut file = self.pages.write().unwrap_or_else(PoisonError::into_inner);
+        let mut file = self.pages.write();
         if bytes < file.len {
             let (page, from) = (bytes as usize / PAGE_BYTES, bytes as usize % PAGE_BYTES);
             file.pages.truncate(page + 1);

@@ -3,21 +3,20 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
-use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::thread;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use std::{io, thread};
 
-use crate::directory;
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::geteuid;
 
 use super::{Disk, DiskFile, OpenMode};
-use crate::shell_word;
+use crate::{directory, shell_word};
 
 /// Files under a directory of the operating system.
 #[derive(Clone, Debug)]
@@ -131,7 +130,7 @@ impl RealDisk {
 
     /// Returns a cached or newly opened handle of a directory.
     fn directory(&self, path: PathBuf) -> io::Result<Arc<File>> {
-        let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut dirs = self.dirs.lock();
         let now = fs::metadata(&path)?;
         // Another directory may have replaced the cached one.
         if let Some(dir) = dirs.get(&path)

@@ -15,8 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::memory_disk::{name_in, not_found};
 use super::{Disk, DiskFile, OpenMode, SECTOR_BYTES, TOO_MANY_FILES};
@@ -179,7 +181,7 @@ impl SimDisk {
     }
 
     fn sim(&self) -> MutexGuard<'_, Sim> {
-        self.sim.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sim.lock()
     }
 
     /// Returns the number of mutating operations attempted.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::MutexGuard;
 use quorate_replicator::GroupId;
 
 use super::coverage::{GroupCoverage, LogCoverage};
@@ -38,7 +39,7 @@ impl LogScrub {
 
     /// Locks the watermark, so that the log's writer does not update it meanwhile.
     pub(crate) fn lock_watermark(&self) -> MutexGuard<'_, Option<Box<dyn DiskFile>>> {
-        self.0.shared.watermark.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.shared.watermark.lock()
     }
 
     /// Stores the number of the last durable block in each of `files`.

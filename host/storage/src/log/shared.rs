@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::GroupId;
 
 use super::LogError;
@@ -86,7 +87,7 @@ impl Shared {
     /// Raises the watermark without a flush. The write survives a crash, but perhaps not a power
     /// cut.
     pub(super) fn raise_watermark(&self) {
-        if let Ok(Some(file)) = self.watermark.try_lock().as_deref() {
+        if let Some(Some(file)) = self.watermark.try_lock().as_deref() {
             // The scrubber repeats this write, and reports its failure.
             let _ = file.write_at(0, &self.encode_watermark());
         }
@@ -117,9 +118,7 @@ impl Shared {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        // A poisoned lock means a broken invariant. Readers must not panic on it: the writer
-        // records the fault, which reports it to all users of the log.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Records a fault unless there already is one, and returns the first.

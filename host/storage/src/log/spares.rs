@@ -9,7 +9,9 @@
 //! segments thus stay as *surplus* spares while the [`LogLimit`] allows it and the log uses them.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::paths::{spare_name, temporary_name};
 use super::shared::Shared;
@@ -136,7 +138,7 @@ impl Spares {
     }
 
     fn list(&self) -> MutexGuard<'_, List> {
-        self.list.lock().unwrap_or_else(PoisonError::into_inner)
+        self.list.lock()
     }
 
     /// How many are ready, and whether the log is full.
@@ -242,7 +244,7 @@ impl Spares {
 
     /// Fills up to `bytes` unless `wanted` spares are ready. Returns `false` at a [`Shortage`].
     fn fill(&self, bytes: usize, wanted: usize) -> Result<bool, LogError> {
-        let mut preparing = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut preparing = self.preparing.lock();
         // Another thread may just have made one.
         let mut list = self.list();
         if list.ready.len() >= wanted {
@@ -373,7 +375,7 @@ impl Spares {
     pub(super) fn remove_unused(&self) -> Result<(), LogError> {
         if !self.wants_more() {
             // A freed segment may have taken the place of the spare that was being filled.
-            let mut preparing = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut preparing = self.preparing.lock();
             self.remove_unfinished(&mut preparing)?;
         }
         let unused: Vec<_> = {

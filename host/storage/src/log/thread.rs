@@ -12,10 +12,11 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_replicator::GroupId;
 
 use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, Shared, Spares};
@@ -83,7 +84,7 @@ struct State {
 
 impl Queue {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -303,7 +304,7 @@ impl Writer {
             && !matches!(state.health, Health::Faulted { .. })
         {
             state.writer_sleeps = true;
-            state = self.queue.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.queue.work.wait(&mut state);
         }
         state.writer_sleeps = false;
         self.feed.take(&mut state.waiting);
@@ -362,7 +363,7 @@ fn fill(queue: &Queue, spares: &Spares, log: &Shared) {
     while !state.closing {
         let pause = queue.release_interval.saturating_sub(released_at.elapsed());
         if !state.wants_fill && !pause.is_zero() {
-            state = queue.fill.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner).0;
+            queue.fill.wait_for(&mut state, pause);
             continue;
         }
         if pause.is_zero() {
@@ -392,8 +393,7 @@ fn fill(queue: &Queue, spares: &Spares, log: &Shared) {
                     state.health = Health::Full;
                     queue.work.notify_one();
                 }
-                let waited = queue.fill.wait_timeout(state, retry);
-                state = waited.unwrap_or_else(PoisonError::into_inner).0;
+                queue.fill.wait_for(&mut state, retry);
                 retry = (2 * retry).min(FULL_RETRY_MAX);
             }
             Ok(false) => {

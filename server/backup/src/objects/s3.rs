@@ -4,7 +4,7 @@ mod keys;
 mod outage;
 
 use std::error::Error as StdError;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use object_store::client::HttpError;
 use object_store::multipart::MultipartStore as _;
 use object_store::path::Path;
 use object_store::{ClientOptions, Error, MultipartId, ObjectStore, ObjectStoreExt, RetryConfig};
+use parking_lot::Mutex;
 use url::Url;
 
 use self::keys::{KeySource, Keys};
@@ -56,7 +57,7 @@ impl Connector {
     /// Returns the current keys, and their client. This blocks.
     fn client(&self) -> Result<(Keys, AmazonS3), String> {
         let keys = self.keys.read()?;
-        if let Some(built) = lock(&self.built).clone().filter(|(used, _)| *used == keys) {
+        if let Some(built) = self.built.lock().clone().filter(|(used, _)| *used == keys) {
             return Ok(built);
         }
         let mut builder =
@@ -71,7 +72,7 @@ impl Connector {
                 summarize(&innermost(&error), &keys)
             )
         })?;
-        *lock(&self.built) = Some((keys.clone(), client.clone()));
+        *self.built.lock() = Some((keys.clone(), client.clone()));
         Ok((keys, client))
     }
 }
@@ -225,7 +226,7 @@ impl Bucket {
             let sent = send(client).await;
             let outcome = sent.as_ref().err().map_or(Outcome::Final, outcome);
             let (was_down, repeats) = {
-                let mut availability = lock(&self.availability);
+                let mut availability = self.availability.lock();
                 let was_down = matches!(*availability, Availability::DownSince(_));
                 (was_down, availability.record(outcome, began, Instant::now()))
             };
@@ -241,10 +242,6 @@ impl Bucket {
             tokio::time::sleep(OUTAGE_PAUSE).await;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn causes(error: &Error) -> impl Iterator<Item = &(dyn StdError + 'static)> {

@@ -2,10 +2,11 @@
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate::account::Share;
 use quorate::etcd::protocol::{self, Events, Follow, KeyRange, Place};
 use quorate::kv::WaitingQuery;
@@ -39,7 +40,7 @@ impl Hubs {
 
     pub(super) async fn get(&self) -> Result<Arc<Hub>, Status> {
         let (revision, summary) = self.tenant.summary(true).await?;
-        let mut current = lock(&self.current);
+        let mut current = self.current.lock();
         Ok(current.upgrade().unwrap_or_else(|| {
             let tenant = Arc::clone(&self.tenant);
             let table = Arc::new(Mutex::new(Table::new(Arc::clone(&tenant), revision)));
@@ -63,7 +64,7 @@ pub(super) struct Hub {
 
 impl Hub {
     pub(super) fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
+        self.table.lock()
     }
 }
 
@@ -71,10 +72,6 @@ impl Drop for Hub {
     fn drop(&mut self) {
         self.task.abort();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Passes all events after `revision` to the table.
@@ -101,11 +98,11 @@ async fn follow(
         match history {
             Ok(History::Events { events, through }) => {
                 revision = through;
-                lock(&table).dispatch(&events, revision);
+                table.lock().dispatch(&events, revision);
             }
             Ok(History::Compacted { newest, .. }) => {
                 revision = newest;
-                lock(&table).leave_all_behind(revision);
+                table.lock().leave_all_behind(revision);
             }
             Err(status) => {
                 stats.poll_failures.fetch_add(1, Relaxed);
@@ -113,7 +110,7 @@ async fn follow(
                     let (shard, reason) = (&tenant.shard, status.message());
                     tracing::warn!("cannot read the events for etcd watches of {shard}: {reason}");
                 }
-                lock(&table).leave_all_behind(revision);
+                table.lock().leave_all_behind(revision);
                 sleep(RETRY_PAUSE).await;
             }
         }

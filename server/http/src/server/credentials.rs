@@ -4,9 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate::tls::{CertificateInfo, ForeignAuthorities, Identity, Renewals, Subject};
 use quorate::{
     ClientConfig, Config, EtcdConfig, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind,
@@ -146,7 +147,7 @@ impl Credentials {
     fn reload_part(&self, part: Part) -> Result<(), ServerError> {
         let Some((http, network)) = &self.sources else { return Ok(()) };
         // The lock also keeps a slow reload from undoing a later one.
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         let reloaded = match part {
             Part::Tls => self.reload_tls(http, network),
             Part::Tokens => self.reload_tokens(http),
@@ -156,7 +157,7 @@ impl Credentials {
     }
 
     fn report(&self, node: &AnyNode) {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = self.failures.lock();
         let message = |failure| format!("the HTTP server cannot reload: {failure}");
         let failures = failures.iter().flatten().map(message);
         node.report_problem(ProblemKind::HttpReloadFailed, failures.reduce(|a, b| a + ". " + &b));

@@ -1,9 +1,10 @@
 //! Logs and counts the certificates that a port refuses. Their clients get only a TLS alert.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use quorate::Measurement;
 use quorate::tls::Refusals;
 
@@ -27,7 +28,7 @@ impl RefusedCertificates {
     }
 
     pub(crate) fn note(&self, from: SocketAddr, reason: &str) {
-        let noted = self.refusals().note(self.began.elapsed(), from, reason);
+        let noted = self.refusals.lock().note(self.began.elapsed(), from, reason);
         if let Some(left_out) = noted {
             let left_out = (left_out > 0).then_some(left_out);
             tracing::warn!(%from, left_out, "the {} port refuses a client: {reason}", self.port);
@@ -35,12 +36,9 @@ impl RefusedCertificates {
     }
 
     fn measure(&self) -> Vec<Measurement> {
-        let (help, total) = ("TLS certificates that a port has refused.", self.refusals().total());
+        let (help, total) =
+            ("TLS certificates that a port has refused.", self.refusals.lock().total());
         let counter = Measurement::counter("quorate_port_refused_certificates", help, total);
         Vec::from_iter((total > 0).then(|| counter.label("port", self.port)))
-    }
-
-    fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,12 +8,13 @@
 //! A node with a custom state machine has only the routes that [monitor](monitoring) it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{FromRef, RawQuery, State};
 use axum::http::{Method, Uri};
 use axum::routing::get;
+use parking_lot::Mutex;
 
 use crate::server::error::{ApiError, Code};
 use crate::server::state::{AppState, Monitor, ServerState};
@@ -67,8 +68,7 @@ impl Routers {
             let monitor = Monitor::of_custom_machine(self.server.clone(), principal);
             return Ok((self.monitoring_only.clone().with_state(monitor), None));
         };
-        // Every update is a single step, so poisoning is harmless.
-        let mut routers = self.by_principal.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut routers = self.by_principal.lock();
         if let Some((router, state)) = routers.get(principal) {
             return Ok((router.clone(), Some(state.clone())));
         }

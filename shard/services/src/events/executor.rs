@@ -3,8 +3,9 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_replicator::{Error, ErrorKind, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError};
 use serde_bytes::Bytes as ByteString;
@@ -343,21 +344,16 @@ impl<A: Aggregate> Executor<A> {
     }
 
     fn cached(&self, stream: &str) -> Option<Projection<A>> {
-        self.cache().get(stream).cloned()
+        self.cache.lock().get(stream).cloned()
     }
 
     fn remember(&self, stream: &str, projection: &Projection<A>) {
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         // A concurrent command may have cached a later state.
         let revision = projection.progress.revision;
         if cache.get(stream).is_none_or(|cached| cached.progress.revision <= revision) {
             cache.insert(stream, projection.clone());
         }
-    }
-
-    fn cache(&self) -> MutexGuard<'_, Cache<Projection<A>>> {
-        // Every entry is valid on its own, so poisoning is harmless.
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,8 +1,9 @@
 //! The guard of a held lock.
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -144,7 +145,7 @@ impl Guard {
 
     /// Only the first call has an effect.
     fn end(&self, end: End) {
-        if let Some(task) = self.end.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(task) = self.end.lock().take() {
             // Sending fails only if the runtime has shut down.
             let _ = task.send(end);
         }

@@ -1,9 +1,10 @@
 //! The policies of a node's groups, for readers on other threads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quorate_replicator::GroupId;
 use quorate_replicator::key_file::REVOKED_CLIENT;
 
@@ -38,7 +39,7 @@ impl Published {
             self.observer.get().into_iter().for_each(|observer| observer.observe(policy));
             self.exists.store(true, Ordering::Release);
         }
-        let mut by_group = self.by_group.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_group = self.by_group.write();
         match by_group.get_mut(group) {
             Some(known) => *known = Arc::clone(policy),
             None => by_group.push(Arc::clone(policy)),
@@ -52,12 +53,12 @@ impl Published {
 
     /// Returns the policy of a group. An address may name one that does not exist, and has none.
     pub(crate) fn of(&self, group: GroupId) -> Arc<Policy> {
-        let by_group = self.by_group.read().unwrap_or_else(PoisonError::into_inner);
+        let by_group = self.by_group.read();
         by_group.get(group.number() as usize).cloned().unwrap_or_default()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Policy>> {
-        self.by_group.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.by_group.read().clone()
     }
 
     /// Answers the query [`READ_REVOCATIONS`](super::READ_REVOCATIONS).

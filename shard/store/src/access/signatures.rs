@@ -1,8 +1,8 @@
 //! Verifies that a principal has signed the session of a frame.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_replicator::SessionId;
 
 use super::policy::Policy;
@@ -46,7 +46,7 @@ impl Signatures {
         }
         let Attributed { principal, signature, .. } = author;
         let Some(key) = policy.key(principal) else { return false };
-        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut verified = self.verified.lock();
         if verified.get(&session).is_some_and(|it| {
             it.principal == principal && it.key == key && it.signature == signature
         }) {

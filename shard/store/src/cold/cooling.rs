@@ -3,8 +3,9 @@
 use std::cmp::Reverse;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use quorate_replicator::{ReadError, ShardKey, planted};
 
 use crate::checkpoint::image;
@@ -61,7 +62,7 @@ impl Cooling {
         groups: impl Iterator<Item = &'a GroupCooling>,
         idle_sweeps: u32,
     ) -> io::Result<()> {
-        let _only_sweep = self.sweep.lock().unwrap_or_else(PoisonError::into_inner);
+        let _only_sweep = self.sweep.lock();
         let mut candidates: Vec<_> = groups.flat_map(GroupCooling::take_candidates).collect();
         candidates.sort_by_key(|candidate| Reverse(candidate.idle_sweeps));
         let mut bytes = candidates.iter().map(|candidate| candidate.bytes).sum();
@@ -132,7 +133,7 @@ impl GroupCooling {
     }
 
     pub(crate) fn add_warm(&self, shard: &Arc<Shard>) {
-        self.warm().push(Arc::downgrade(shard));
+        self.warm.lock().push(Arc::downgrade(shard));
     }
 
     /// Returns whether a shard of `bytes` fits within the memory limit.
@@ -188,7 +189,7 @@ impl GroupCooling {
 
     /// Takes the warm shards that are small enough to move, and counts a sweep for each.
     fn take_candidates(&self) -> Vec<Candidate<'_>> {
-        let warm = std::mem::take(&mut *self.warm());
+        let warm = std::mem::take(&mut *self.warm.lock());
         let mut candidates = Vec::with_capacity(warm.len());
         for shard in warm.iter().filter_map(Weak::upgrade) {
             // A poisoned shard may hold half an operation, and stays as it is.
@@ -233,10 +234,6 @@ impl GroupCooling {
         // The values of replicated types have no place in the file.
         state.bytes <= self.node.limits.namespace_bytes_max
             && ShardView { state }.is_empty(VALUE_TABLE)
-    }
-
-    fn warm(&self) -> MutexGuard<'_, Vec<Weak<Shard>>> {
-        self.warm.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

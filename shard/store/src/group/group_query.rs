@@ -1,10 +1,10 @@
 //! The query for what a node knows about a namespace's group beyond its state: the present log
 //! time, and the protocol version. Unlike an operation, it needs only the right to read.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_replicator::{Backend, LogTime};
 
 use crate::envelope;
@@ -23,13 +23,13 @@ impl LastBatch {
     }
 
     pub(crate) fn set(&self, log_time: LogTime) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (log_time, Instant::now());
+        *self.0.lock() = (log_time, Instant::now());
     }
 
     /// Estimates the present log time. Until the first batch after a restore, only the host knows
     /// the time of the last one, which is `reported`.
     pub(crate) fn now(&self, reported: LogTime) -> LogTime {
-        let (log_time, at) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (log_time, at) = *self.0.lock();
         let elapsed_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         log_time.max(reported).plus_ms(elapsed_ms)
     }

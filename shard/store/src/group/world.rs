@@ -4,10 +4,11 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLockReadGuard, RwLockWriteGuard};
 
 use dashmap::DashMap;
 use foldhash::fast::RandomState;
+use parking_lot::{Mutex, RwLock};
 use quorate_replicator::application::ReadGate;
 use quorate_replicator::limits::NAMESPACE_BYTES_MAX;
 use quorate_replicator::{GroupId, NameError, Position, ReadError, ShardKey};
@@ -83,12 +84,12 @@ impl World {
     }
 
     pub(crate) fn set_position(&self, position: Position) {
-        *self.position.lock().unwrap_or_else(PoisonError::into_inner) = Some(position);
+        *self.position.lock() = Some(position);
     }
 
     /// Returns the end of the last batch. A caller within the read gate sees the state at that end.
     pub(crate) fn position(&self) -> Result<Position, ReadError> {
-        let position = *self.position.lock().unwrap_or_else(PoisonError::into_inner);
+        let position = *self.position.lock();
         position.ok_or(ReadError::Timeout)
     }
 
@@ -98,7 +99,7 @@ impl World {
 
     /// Returns all shards in the order of their names.
     pub(crate) fn all(&self) -> Vec<Arc<Shard>> {
-        let names = self.names.read().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.read();
         names.iter().filter_map(|name| self.shard(name)).collect()
     }
 
@@ -232,11 +233,11 @@ impl World {
         let key = shard.key().clone();
         let before = self.shards.insert(key.clone(), shard);
         assert!(before.is_none(), "shard {key} already exists");
-        self.names.write().unwrap_or_else(PoisonError::into_inner).insert(key);
+        self.names.write().insert(key);
     }
 
     pub(crate) fn remove(&self, key: &ShardKey) {
-        self.names.write().unwrap_or_else(PoisonError::into_inner).remove(key);
+        self.names.write().remove(key);
         self.shards.remove(key);
     }
 
@@ -249,7 +250,7 @@ impl World {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.names.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.names.read().len()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -275,7 +276,7 @@ impl World {
         let Ok(from) = from else {
             return Vec::new();
         };
-        let names = self.names.read().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.read();
         names
             .range((from, Bound::Unbounded))
             .take_while(|key| key.org() == org)
@@ -291,7 +292,7 @@ impl World {
             // As for namespaces, an invalid name gives an empty result.
             Some(Err(_)) => return Vec::new(),
         };
-        let names = self.names.read().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.read();
         let mut orgs = Vec::new();
         // One step for each organisation, however many namespaces it has.
         while orgs.len() < max

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::frozen_text::NOT_ACTIVE;
 use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
@@ -213,13 +214,12 @@ impl World {
 
 impl GroupTypes {
     pub(super) fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        // No code panics between two related updates, so poisoning is harmless.
-        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+        self.catalog.lock()
     }
 
     /// Returns the values that keep this node from storing a checkpoint, each with a message.
     pub(crate) fn unstorable(&self) -> MutexGuard<'_, BTreeMap<ValueId, String>> {
-        self.unstorable.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unstorable.lock()
     }
 
     pub(super) fn note_unstable(&self, place: fmt::Arguments<'_>, unstable: &Unstable) {
@@ -227,7 +227,7 @@ impl GroupTypes {
     }
 
     pub(super) fn has_values(&self) -> bool {
-        let usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let usage = self.usage.lock();
         usage.values().any(|it| !it.namespaces.is_empty())
     }
 
@@ -256,16 +256,16 @@ impl GroupTypes {
     }
 
     pub(super) fn outboxes(&self) -> MutexGuard<'_, Outboxes> {
-        self.outboxes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outboxes.lock()
     }
 
     /// Returns the sizes in the last checkpoint of those values that could matter for a limit.
     pub(super) fn large(&self) -> MutexGuard<'_, BTreeMap<ValueId, u64>> {
-        self.large.lock().unwrap_or_else(PoisonError::into_inner)
+        self.large.lock()
     }
 
     pub(crate) fn timeline(&self) -> MutexGuard<'_, TimelineId> {
-        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
+        self.timeline.lock()
     }
 
     /// Returns whether the group is a restored or recovered copy whose effects must not run yet.
@@ -306,7 +306,7 @@ impl GroupTypes {
 
     /// Returns the size of all values in the last checkpoint.
     pub(super) fn stored_bytes(&self) -> u64 {
-        let usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let usage = self.usage.lock();
         usage.values().map(|it| it.stored_bytes).sum()
     }
 
@@ -315,6 +315,6 @@ impl GroupTypes {
         name: &'static str,
         visit: impl FnOnce(&mut Usage) -> T,
     ) -> T {
-        visit(self.usage.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default())
+        visit(self.usage.lock().entry(name).or_default())
     }
 }

@@ -1,8 +1,9 @@
 //! Writes the catalog and the changed values to a checkpoint.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, PoisonError, Weak};
 
+use parking_lot::Mutex;
 use quorate_replicator::application::{Digests, Edit, Review};
 use quorate_replicator::{CheckpointPairs, GroupId, Pair, Position};
 
@@ -128,8 +129,7 @@ impl TypesState {
             (Arc::clone(&self.group), Arc::clone(&self.stored), Review::default());
         self.review = Arc::downgrade(&review);
         let values = std::iter::once_with(move || {
-            let (stored, mut pairs) =
-                (&mut *stored.lock().unwrap_or_else(PoisonError::into_inner), Vec::new());
+            let (stored, mut pairs) = (&mut *stored.lock(), Vec::new());
             let mut store = |(id, image): Change| match image
                 .and_then(|it| catching(|| stored.update(&id, it, &group)).flatten())
             {

@@ -1,8 +1,9 @@
 //! Collects the effects of one command, deadline or migration.
 
 use std::cell::Cell;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{ErrorKind, into_error};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -112,7 +113,7 @@ impl Emitted {
     }
 
     fn lock(&self) -> MutexGuard<'_, Effects> {
-        self.effects.get_or_init(Arc::default).lock().unwrap_or_else(PoisonError::into_inner)
+        self.effects.get_or_init(Arc::default).lock()
     }
 }
 

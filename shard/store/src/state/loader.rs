@@ -116,7 +116,7 @@ impl<'a> ValueLoader<'a> {
             return Err(damaged("value", &id.0));
         }
         let TypesState { group, stored, corrections, .. } = &mut self.types;
-        let mut stored = stored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = stored.lock();
         let changes = stored.restored(&id, image, &pairs, group).map_err(unreadable)?;
         if !changes.is_empty() {
             let entries = if encoding == Encoding::Plain { pairs } else { Arc::default() };

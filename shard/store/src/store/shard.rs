@@ -27,6 +27,7 @@ pub(crate) struct Shard {
     /// page. Only the apply thread may lock other shards while holding this lock.
     ///
     /// The state may be cold. To reach rows or changes, lock it through the `World`.
+    /// std's lock, because its poisoning keeps readers from half an operation after a panic.
     pub(crate) state: RwLock<State>,
     /// The number of sweeps for cold shards since the last use.
     idle_sweeps: AtomicU32,

@@ -1,8 +1,7 @@
 //! A subscriber that records the frames it receives, and stalls or fails on demand.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use async_trait::async_trait;
+use parking_lot::MutexGuard;
 use quorate_replicator::{
     Accepted, Bytes, Cursor, FrameId, FrameRole, Handler, HandlerError, Position,
 };
@@ -110,7 +109,7 @@ impl Collector {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

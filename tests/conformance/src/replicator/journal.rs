@@ -1,9 +1,10 @@
 //! The suite's state machine, which journals applied frames, and the checks on those journals.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Commit, FrameId, LogTime, Outcomes, Pair, Position,
     Reply, RestoreError, StateMachine,
@@ -53,31 +54,33 @@ impl Journals {
         let journals = self.clone();
         Arc::new(move || {
             let journal = Arc::<Mutex<Journal>>::default();
-            lock(&journals.0).push(Arc::clone(&journal));
+            journals.0.lock().push(Arc::clone(&journal));
             Box::new(Machine { count: 0, journal })
         })
     }
 
     /// Returns whether any state machine has applied `id` at `position`.
     pub(super) fn holds(&self, id: FrameId, position: Position) -> bool {
-        let journals = lock(&self.0);
+        let journals = self.0.lock();
         journals.iter().any(|journal| {
-            lock(journal).frames.iter().any(|(at, frame, _)| (*at, *frame) == (position, id))
+            journal.lock().frames.iter().any(|(at, frame, _)| (*at, *frame) == (position, id))
         })
     }
 
     /// Returns `true` if no state machine has applied `id`.
     pub(super) fn lacks(&self, id: FrameId) -> bool {
-        let journals = lock(&self.0);
-        journals.iter().all(|journal| lock(journal).frames.iter().all(|(_, frame, _)| *frame != id))
+        let journals = self.0.lock();
+        journals
+            .iter()
+            .all(|journal| journal.lock().frames.iter().all(|(_, frame, _)| *frame != id))
     }
 
     /// Checks the invariants that must hold after every case.
     pub(super) fn check(&self, case: &str) {
         let mut at: BTreeMap<Position, (FrameId, Bytes)> = BTreeMap::new();
         let mut of: BTreeMap<FrameId, Position> = BTreeMap::new();
-        for journal in lock(&self.0).iter() {
-            let journal = lock(journal);
+        for journal in self.0.lock().iter() {
+            let journal = journal.lock();
             let mut once = BTreeSet::new();
             for (position, id, payload) in &journal.frames {
                 assert!(
@@ -118,7 +121,7 @@ struct Machine {
 
 impl StateMachine for Machine {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
-        let mut journal = lock(&self.journal);
+        let mut journal = self.journal.lock();
         journal.batches.push((batch.index, batch.log_time));
         for frame in batch.frames {
             self.count += 1;
@@ -147,8 +150,4 @@ impl StateMachine for Machine {
     fn may_block(&self) -> bool {
         false
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,10 @@
 //! The cases for event streams, subscriptions and the archive.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use quorate_replicator::ShardKey;
 use quorate_services::events::{
     Append, Appended, Archive, ArchivedStream, Archiver, Filter, GroupOptions, Head, Removed,
@@ -96,21 +97,15 @@ pub async fn group_continues_where_its_member_left(clients: &[Kv]) {
 #[derive(Default)]
 struct Streams(Mutex<Vec<ArchivedStream>>);
 
-impl Streams {
-    fn all(&self) -> MutexGuard<'_, Vec<ArchivedStream>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 #[async_trait]
 impl Archive for Streams {
     async fn store(&self, stream: &ArchivedStream) -> Result<(), StorageError> {
-        self.all().push(stream.clone());
+        self.0.lock().push(stream.clone());
         Ok(())
     }
 
     async fn load(&self, _: &ShardKey, name: &str) -> Result<Vec<ArchivedStream>, StorageError> {
-        Ok(self.all().iter().filter(|stream| stream.name == name).cloned().collect())
+        Ok(self.0.lock().iter().filter(|stream| stream.name == name).cloned().collect())
     }
 }
 

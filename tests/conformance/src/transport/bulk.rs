@@ -1,10 +1,11 @@
 //! Bulk transfers: success, refusal, failure on either side, and interruption.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_replicator::{
     BulkError, BulkId, BulkOffer, BulkSink, BulkSource, Channel, NodeId, PeerState, Transport,
 };
@@ -372,7 +373,7 @@ impl Store {
     }
 
     fn check_whole(&self, fixture: &Fixture) {
-        let broken = self.broken.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let broken = self.broken.lock().clone();
         assert_eq!(broken, None, "{}: the bulk transfer contract was violated", fixture.case);
         assert_eq!(
             self.kept.load(Ordering::Acquire),
@@ -389,7 +390,7 @@ impl Store {
     }
 
     fn note(&self, clause: &str) {
-        let mut broken = self.broken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut broken = self.broken.lock();
         broken.get_or_insert_with(|| clause.into());
     }
 }
@@ -411,7 +412,7 @@ impl BulkSink for Sink {
         let offset = store.kept.load(Ordering::Acquire);
         let end = offset + chunk.len() as u64;
         let pause = {
-            let mut pauses = store.pauses.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pauses = store.pauses.lock();
             pauses.pop_if(|pause_at| *pause_at < end)
         };
         if pause.is_some() {

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{BulkOffer, BulkSink, Channel, Inbound, NodeId, PeerState};
 use tokio::sync::watch;
 
@@ -77,12 +78,12 @@ impl Recorder {
         &self,
         decide: impl Fn(NodeId, BulkOffer) -> Result<Box<dyn BulkSink>, String> + Send + Sync + 'static,
     ) {
-        let mut on_bulk = self.on_bulk.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut on_bulk = self.on_bulk.lock();
         *on_bulk = Some(Arc::new(Box::new(decide)));
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -107,7 +108,7 @@ impl Inbound for Recorder {
     }
 
     fn bulk(&self, from: NodeId, offer: BulkOffer) -> Result<Box<dyn BulkSink>, String> {
-        let decide = self.on_bulk.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let decide = self.on_bulk.lock().clone();
         decide.ok_or("no bulk transfer is expected")?(from, offer)
     }
 }

@@ -1,7 +1,7 @@
 //! Runs a node's turn, then checks its output, sends its messages and schedules its I/O.
 
 use std::hash::Hash;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_driver_api::Input;
@@ -49,7 +49,7 @@ impl Cluster<'_> {
     /// Checks the actions that the engine took during its turn.
     pub(super) fn check_observations(&mut self, machine_index: usize) -> Checked {
         let observations = Arc::clone(&self.machines[machine_index].observations);
-        let mut observations = observations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut observations = observations.lock();
         let id = self.machines[machine_index].id;
         for seen in observations.drain(..) {
             match seen {

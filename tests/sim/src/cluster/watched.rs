@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_driver_api::{
     Deliver, Demand, Engine, EngineDriver, EngineStatus, Input, Inspector, Now, Opening, Output,
     Placed, RetainedLog,
@@ -198,7 +199,7 @@ impl Engine for Watched {
     fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body> {
         let placed = self.engine.propose(now, batch, out);
         if let Ok(placed) = &placed {
-            let mut observations = self.observations.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut observations = self.observations.lock();
             observations.push(Observation::Placed(*placed));
         }
         placed
@@ -223,7 +224,7 @@ impl Engine for Watched {
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.engine.settle(now, out);
         let observations = Arc::clone(&self.observations);
-        let mut observations = observations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut observations = observations.lock();
         for (index, members) in &out.members {
             let of = |role| {
                 let members = members.iter().filter(move |member| member.role == role);

@@ -1,11 +1,12 @@
 //! A handler that stores each frame together with its cursor, as the manual advises.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{
     Accepted, Cursor, GroupId, Handler, HandlerError, Position, Replicator, Scope, SubscribeError,
     Subscription, SubscriptionEnd,
@@ -88,7 +89,7 @@ struct Shared {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

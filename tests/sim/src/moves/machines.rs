@@ -1,7 +1,8 @@
 //! The state machines of all groups of one node.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{
     Frame, FrameId, GroupId, Route, Router, SessionId, ShardKey, StateMachine,
 };
@@ -51,7 +52,7 @@ impl Machines {
     }
 
     pub(super) fn of(&self, group: GroupId) -> MutexGuard<'_, Box<dyn StateMachine>> {
-        self.groups[group.number() as usize].lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups[group.number() as usize].lock()
     }
 
     pub(super) fn route(&self, shard: &ShardKey) -> Route {

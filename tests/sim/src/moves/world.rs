@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{Backend, GroupId, NodeId, SessionId};
 use quorate_shard::Shards;
 use tokio::time::{Instant, sleep};
@@ -25,7 +26,7 @@ const SEEDS_PER_VALIDATOR_RUN: u64 = 8;
 pub(super) type Shared = Arc<Mutex<World>>;
 
 pub(super) fn lock(world: &Shared) -> MutexGuard<'_, World> {
-    world.lock().unwrap_or_else(PoisonError::into_inner)
+    world.lock()
 }
 
 /// Waits for a random number of milliseconds.

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_conformance::database::{Redb, RedbCommand, RedbQuery};
 use quorate_replicator::GroupId;
 use quorate_services::state::database::{Context, Database, Pair, Result, Snapshot};
@@ -36,13 +37,9 @@ struct Contents {
 }
 
 impl Volumes {
-    fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn open(&self, directory: &Path, program: Program) -> Result<LedgerDatabase> {
         let group = directory.file_name().ok_or("no group is named")?.to_string_lossy().into();
-        let Contents { disks, cases, .. } = &mut *self.lock();
+        let Contents { disks, cases, .. } = &mut *self.0.lock();
         let (disk, is_opened) = disks.entry(group).or_insert_with(|| (SimDisk::new(0), false));
         if std::mem::replace(is_opened, true) {
             cases.count("rewinds in database jobs");
@@ -55,16 +52,16 @@ impl Volumes {
 
     /// Makes the power fail inside a job, after this many further calls of the databases.
     pub(super) fn cut_after(&self, calls: u32, log: SimDisk) {
-        self.lock().cut = Some((calls, log));
+        self.0.lock().cut = Some((calls, log));
     }
 
     pub(super) fn awaits_cut(&self) -> bool {
-        self.lock().cut.is_some()
+        self.0.lock().cut.is_some()
     }
 
     /// Leaves the running process with dead disks. Returns what that process has covered.
     pub(super) fn lose_power(&self) -> Coverage {
-        let mut contents = self.lock();
+        let mut contents = self.0.lock();
         for entry in contents.disks.values_mut() {
             let (dead, _) = std::mem::replace(entry, (entry.0.fork(Keep::None), false));
             dead.cut_at(dead.ops());
@@ -73,16 +70,16 @@ impl Volumes {
     }
 
     pub(super) fn remove(&self, group: GroupId) {
-        self.lock().disks.remove(&group.to_string());
+        self.0.lock().disks.remove(&group.to_string());
     }
 
     fn count(&self, case: &'static str) {
-        self.lock().cases.count(case);
+        self.0.lock().cases.count(case);
     }
 
     /// Ends a call of a database, unless the power fails now.
     fn survive(&self) -> Result<()> {
-        let Contents { disks, cut, cases } = &mut *self.lock();
+        let Contents { disks, cut, cases } = &mut *self.0.lock();
         let Some((_, log)) = cut.take_if(|(calls, _)| *calls == 0) else {
             cut.iter_mut().for_each(|(calls, _)| *calls -= 1);
             return Ok(());

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use aws_lc_rs::hmac;
+use parking_lot::Mutex;
 use quinn::EndpointConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn_proto::HashedConnectionIdGenerator;
@@ -105,7 +106,7 @@ impl Endpoint for QuicEndpoint {
     }
 
     async fn connect(&self, address: SocketAddr) -> Result<Arc<dyn Connection>, ConnectionError> {
-        let config = self.dials.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let config = self.dials.lock().clone();
         let connecting = self
             .endpoint
             .connect_with(config, address, SERVER_NAME)
@@ -122,8 +123,7 @@ impl Endpoint for QuicEndpoint {
     fn set_identity(&self, identity: &Identity) {
         self.endpoint
             .set_server_config(identity.node().map(|_| server_config(identity, &self.limits)));
-        *self.dials.lock().unwrap_or_else(PoisonError::into_inner) =
-            dial_config(identity, &self.limits);
+        *self.dials.lock() = dial_config(identity, &self.limits);
     }
 
     fn close(&self, reason: &str) {

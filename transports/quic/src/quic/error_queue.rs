@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use nix::libc::ECONNREFUSED;
 use nix::sys::socket::ControlMessageOwned::{Ipv4RecvErr, Ipv6RecvErr};
 use nix::sys::socket::{MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
+use parking_lot::Mutex;
 
 /// The most errors that one call reads, and the most ports that are remembered.
 const ERRORS_MAX: usize = 256;
@@ -39,7 +39,7 @@ impl ErrorQueue {
 
     pub(crate) fn drain(&self, socket: &UdpSocket) {
         for port in (0..ERRORS_MAX).map_while(|_| next_error(socket).ok()).flatten() {
-            let mut refusals = self.refusals();
+            let mut refusals = self.refusals.lock();
             refusals.retain(|(known, _)| *known != port);
             if refusals.len() == ERRORS_MAX {
                 refusals.pop_front();
@@ -50,11 +50,7 @@ impl ErrorQueue {
 
     pub(crate) fn last_refusal(&self, by: SocketAddr) -> Option<Instant> {
         let port = (by.ip().to_canonical(), by.port());
-        self.refusals().iter().find(|(known, _)| *known == port).map(|(_, at)| *at)
-    }
-
-    fn refusals(&self) -> MutexGuard<'_, VecDeque<(Port, Instant)>> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refusals.lock().iter().find(|(known, _)| *known == port).map(|(_, at)| *at)
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
 
@@ -33,7 +34,7 @@ impl Shared {
     }
 
     pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Mux) -> T) -> T {
-        let mut mux = self.mux.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mux = self.mux.lock();
         let result = call(&mut mux);
         if mux.take_changed() {
             self.changed.notify_waiters();

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -126,7 +127,7 @@ impl Endpoint for TcpEndpoint {
     }
 
     fn set_identity(&self, identity: &Identity) {
-        *self.connector.tls.lock().unwrap_or_else(PoisonError::into_inner) = Tls::of(identity);
+        *self.connector.tls.lock() = Tls::of(identity);
     }
 
     fn close(&self, reason: &str) {
@@ -218,7 +219,7 @@ struct Connector {
 
 impl Connector {
     fn tls(&self) -> Tls {
-        self.tls.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.tls.lock().clone()
     }
 
     /// Starts the driver of a connection whose handshake is complete.

@@ -1,9 +1,10 @@
 //! The snapshot state of one group.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_host_core::SnapshotPlan;
 use quorate_replicator::GroupId;
 use quorate_storage::{CheckpointStore, Index, LogReader};
@@ -45,12 +46,11 @@ impl GroupSide {
     }
 
     pub(super) fn incoming(&self) -> MutexGuard<'_, Incoming> {
-        // No panic can occur between related updates, so a poisoned state is still consistent.
-        self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
+        self.incoming.lock()
     }
 
     pub(super) fn turn(&self) -> MutexGuard<'_, Duration> {
-        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+        self.turn.lock()
     }
 
     /// Returns the index up to which this node has no use for a snapshot.

@@ -1,8 +1,8 @@
 //! The rate limit for outgoing snapshots.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How much unused time a sender may make up for with a burst, so that a late wake-up does not
@@ -37,7 +37,7 @@ impl Pace {
         let rate = self.bytes_per_second?;
         let costs = Duration::from_secs_f64(bytes as f64 / rate as f64);
         // Held briefly, and never across an await.
-        let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paid_at = self.paid_at.lock();
         let earliest = now.checked_sub(SLACK).unwrap_or(now);
         let begin = paid_at.unwrap_or(earliest).max(earliest);
         *paid_at = Some(begin + costs);

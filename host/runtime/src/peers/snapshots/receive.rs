@@ -1,6 +1,6 @@
 //! Answers the offer of a snapshot: starts, resumes, replaces or refuses a transfer.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use quorate_host_core::SnapshotOffer;
 use quorate_replicator::{BulkOffer, BulkSink, NodeId};
@@ -29,7 +29,7 @@ pub(super) fn offer(
     }
     let side = shared.group(group)?;
     // Serialize offers, so that no other transfer starts meanwhile.
-    let _offers = shared.offers.lock().unwrap_or_else(PoisonError::into_inner);
+    let _offers = shared.offers.lock();
     if shared.is_closing() {
         return Err(TransferError::Closing);
     }

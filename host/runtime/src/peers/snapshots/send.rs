@@ -1,13 +1,14 @@
 //! Sending snapshots.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_host_core::{
     SnapshotError, SnapshotOffer, SnapshotPlan, SnapshotSource, catch_panic, holds_export,
 };
@@ -156,7 +157,7 @@ async fn plan(
     let (side, pin) = (Arc::clone(side), pin.clone());
     let work = move || {
         // Hold the lock while planning, so that concurrent transfers share one plan.
-        let mut known = side.plan.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = side.plan.lock();
         if let Some(plan) = known.as_ref().filter(|plan| plan.is_of(&pin)) {
             return Ok(Arc::clone(plan));
         }
@@ -225,7 +226,7 @@ impl BulkSource for Source {
             None => {
                 let source = Arc::clone(&self.source);
                 let read = move || {
-                    let mut source = source.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut source = source.lock();
                     let head = source.plan().head();
                     let of = (head.group, head.index);
                     source.read(offset, bytes_max).map_err(|error| (of, error))

@@ -1,10 +1,10 @@
 //! Records the samples and events of a node in the background.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::future::ready;
+use parking_lot::{Mutex, MutexGuard};
 use quorate::Event;
 use tokio::time::MissedTickBehavior;
 
@@ -64,7 +64,7 @@ impl History {
         served: &Served,
     ) -> (MutexGuard<'_, Recorded>, Duration, Observation) {
         // Locking first keeps the observations in order. A panic loses at most one of them.
-        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = self.recorded.lock();
         let (at, observed) = (self.started.elapsed(), Observation::of(served));
         recorded.timeline.observe(at, &observed);
         (recorded, at, observed)

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use quorate_replicator::application::{Application, Culprit, Step};
 use quorate_replicator::own_disk::{Directory, Export, OwnDisk, Readers};
@@ -73,7 +73,7 @@ impl<D: Database> Machine<D> {
     }
 
     fn set_committed(&self, position: Option<Position>) {
-        *self.slot.committed.write().unwrap_or_else(PoisonError::into_inner) = position;
+        *self.slot.committed.write() = position;
     }
 
     fn database(&mut self) -> &mut D {
@@ -86,7 +86,7 @@ impl<D: Database> Machine<D> {
         change: impl FnOnce(&mut D) -> Result<(), String>,
     ) -> Result<(), String> {
         let slot = Arc::clone(&self.slot);
-        let mut reader = slot.reader.write().unwrap_or_else(PoisonError::into_inner);
+        let mut reader = slot.reader.write();
         *reader = None;
         self.set_committed(None);
         change(self.database())?;
@@ -190,7 +190,7 @@ impl<D: Database> Application for Machine<D> {
 impl<D: Database> OwnDisk for Machine<D> {
     fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, String> {
         // A node opens its files again after it has mended them.
-        *self.slot.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.slot.reader.write() = None;
         self.opened = None;
         let database = (self.open)((*directory).as_ref()).map_err(failed("open"))?;
         self.opened = Some((database, directory));
@@ -207,7 +207,7 @@ impl<D: Database> OwnDisk for Machine<D> {
     }
 
     fn reopen(&mut self) -> Result<Vec<(Bytes, Bytes)>, String> {
-        *self.slot.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.slot.reader.write() = None;
         let (database, directory) = self.opened.take().ok_or("the database is not open")?;
         drop(database);
         self.open(directory)
@@ -217,7 +217,7 @@ impl<D: Database> OwnDisk for Machine<D> {
         self.failure.clone().map_or(Ok(()), Err)?;
         let (own, slot) = (self.guards.take_changes(), Arc::clone(&self.slot));
         let records = self.checksum.seal([records, &own].concat());
-        let mut committed = slot.committed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut committed = slot.committed.write();
         self.database().commit(&records).map_err(failed("commit"))?;
         *committed = self.applied.take().or(*committed);
         Ok(())
@@ -258,7 +258,7 @@ impl<D: Database> OwnDisk for Machine<D> {
 impl<D: Database> Drop for Machine<D> {
     fn drop(&mut self) {
         // Handles outlive the node, and must not keep its files open.
-        *self.slot.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.slot.reader.write() = None;
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::any::Any;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, RwLock};
 use quorate_replicator::own_disk::{Answer, Readers};
 use quorate_replicator::{GroupId, Position};
 use quorate_shard::state::wire::Encoding;
@@ -36,7 +37,7 @@ impl<D: Database> GroupReaders<D> {
     /// Adds the slot of the next group.
     pub(super) fn add(&self) -> Arc<Slot<D>> {
         let slot = Arc::new(Slot { reader: RwLock::new(None), committed: RwLock::new(None) });
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&slot));
+        self.slots.lock().push(Arc::clone(&slot));
         slot
     }
 }
@@ -50,12 +51,11 @@ impl<D: Database> Readers for GroupReaders<D> {
             Ok(query) => query,
             Err(problem) => return Some(Answer::Invalid(problem)),
         };
-        let slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let slots = self.slots.lock();
         let slot = Arc::clone(slots.get(group.number() as usize)?);
         drop(slots);
-        let reader = slot.reader.read().unwrap_or_else(PoisonError::into_inner);
-        let committed =
-            positioned.map(|_| slot.committed.read().unwrap_or_else(PoisonError::into_inner));
+        let reader = slot.reader.read();
+        let committed = positioned.map(|_| slot.committed.read());
         let encoded = match D::query(reader.as_ref()?, query).map(|it| encoding.encode_answer(&it))
         {
             Ok(Ok(encoded)) => encoded,

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_replicator::{Backoff, Consistency, Error, ErrorKind, GroupId, Position, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
@@ -80,7 +81,7 @@ impl Election {
     /// lock, and then refuse the runner's first read.
     pub(super) fn leave(&self, term: Arc<Term>) {
         if term.began.elapsed() >= TTL {
-            self.failures.lock().unwrap_or_else(PoisonError::into_inner).0.reset();
+            self.failures.lock().0.reset();
         }
     }
 
@@ -96,8 +97,7 @@ impl Election {
             _ => {}
         }
         let pause = {
-            let (backoff, logged) =
-                &mut *self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+            let (backoff, logged) = &mut *self.failures.lock();
             // The lock has stayed taken, or the cluster has no leader.
             if matches!(kind, ErrorKind::Conflict | ErrorKind::Unavailable) {
                 backoff.reset();
@@ -216,9 +216,7 @@ impl Term {
         if group == main_group {
             return Ok(main.clone());
         }
-        let lock = Arc::clone(
-            groups.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default(),
-        );
+        let lock = Arc::clone(groups.lock().entry(group).or_default());
         let GroupLock { guard, seen_at } = &mut *lock.lock().await;
         guard.take_if(|guard| guard.is_lost());
         if guard.is_none() {
@@ -242,7 +240,7 @@ impl Term {
             lock.guard.as_ref().is_none_or(|guard| Arc::strong_count(guard) == 1)
                 && lock.seen_at.is_none_or(|at| at.elapsed() > TTL)
         };
-        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.lock();
         groups.retain(|_, lock| !Arc::get_mut(lock).is_some_and(|it| is_idle(it.get_mut())));
     }
 }

@@ -8,9 +8,9 @@ use std::future::poll_fn;
 use std::ops::Bound;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{ReadError, Resource, ShardKey};
 
 use crate::limits::WAITERS_MAX;
@@ -48,8 +48,7 @@ struct Slot {
 
 impl Waiters {
     fn table(&self) -> MutexGuard<'_, Table> {
-        // No code panics between two related updates, so poisoning is harmless.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Registers a waiter for the keys of `table` that start with `prefix`.

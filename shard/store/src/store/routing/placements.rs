@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use quorate_replicator::ShardKey;
 
 use crate::store::routing::placement::{Phase, Placement, Role};
@@ -33,12 +34,12 @@ impl Placements {
     }
 
     pub(crate) fn set(&self, shard: &ShardKey, placement: Arc<Placement>) {
-        let mut in_transit = self.in_transit.write().unwrap_or_else(PoisonError::into_inner);
+        let mut in_transit = self.in_transit.write();
         match placement.role.phase {
             Phase::Leaving | Phase::Arriving => in_transit.insert(shard.clone()),
             _ => in_transit.remove(shard),
         };
-        let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_name = self.by_name.write();
         by_name.insert(shard.clone(), placement);
         self.is_used.store(true, Ordering::Release);
     }
@@ -53,7 +54,7 @@ impl Placements {
 
     /// Returns the names that are leaving or arriving.
     pub(crate) fn in_transit(&self) -> BTreeSet<ShardKey> {
-        self.in_transit.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.in_transit.read().clone()
     }
 
     /// Returns the number of names for which `is_counted` holds.
@@ -62,7 +63,6 @@ impl Placements {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, ByName> {
-        // Every update is a single step, so poisoning is harmless.
-        self.by_name.read().unwrap_or_else(PoisonError::into_inner)
+        self.by_name.read()
     }
 }

@@ -1,7 +1,9 @@
 //! Checksummed records in the scratch file.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
+
+use parking_lot::MutexGuard;
 
 use crate::store::scratch::file::ColdFile;
 use crate::store::scratch::space::Space;
@@ -46,7 +48,7 @@ impl Store {
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.usage.lock()
     }
 }
 

@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_core::Stream;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_conformance::{Cluster, MachineMaker, ReplicatorFactory};
 use quorate_replicator::limits::{
     FRAME_BYTES_MAX, PROPOSE_MANY_MAX, REPLY_KEPT_BYTES_MAX, SESSION_UNSETTLED_MAX,
@@ -94,14 +95,14 @@ struct ReferenceCluster {
 #[async_trait]
 impl Cluster for ReferenceCluster {
     fn nodes(&self) -> Vec<Arc<dyn Backend>> {
-        lock(&self.nodes).iter().map(|node| Arc::clone(node) as _).collect()
+        self.nodes.lock().iter().map(|node| Arc::clone(node) as _).collect()
     }
 
     async fn restart(&self, node: usize) -> bool {
-        let before = Arc::clone(&lock(&self.nodes)[node]);
+        let before = Arc::clone(&self.nodes.lock()[node]);
         before.close().await.expect("a reference node closes cleanly");
         self.shared.replay(node);
-        lock(&self.nodes)[node] = Arc::new(Node::new(node, &self.shared));
+        self.nodes.lock()[node] = Arc::new(Node::new(node, &self.shared));
         true
     }
 
@@ -209,7 +210,7 @@ fn apply(
 
 impl Shared {
     fn core(&self) -> MutexGuard<'_, Core> {
-        lock(&self.core)
+        self.core.lock()
     }
 
     /// Decides one frame on all nodes at once.
@@ -556,7 +557,7 @@ impl Backend for Node {
         group.members = (0..core.machines.len()).map(id).collect();
         (group.accepted, group.rejected) = (core.log.len() as u64, core.rejected);
         group.sessions = core.sessions.len() as u64;
-        group.in_flight = *lock(&self.in_flight);
+        group.in_flight = *self.in_flight.lock();
         status.groups.push(group);
         status
     }
@@ -676,14 +677,14 @@ struct InFlight<'a>(&'a Mutex<u64>, u64);
 
 impl<'a> InFlight<'a> {
     fn begin(in_flight: &'a Mutex<u64>, frames: u64) -> Self {
-        *lock(in_flight) += frames;
+        *in_flight.lock() += frames;
         Self(in_flight, frames)
     }
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        *lock(self.0) -= self.1;
+        *self.0.lock() -= self.1;
     }
 }
 
@@ -696,8 +697,4 @@ impl Stream for NoEvents {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Event>> {
         self.0.as_mut().poll(context).map(|()| None)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

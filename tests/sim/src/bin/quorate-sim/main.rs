@@ -9,10 +9,10 @@ mod run_times;
 mod search;
 mod total;
 
+use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Parser};
@@ -220,7 +220,7 @@ fn main() -> ExitCode {
             let kind = kinds[(index % kinds.len() as u64) as usize];
             let started = Instant::now();
             let outcome = run_seed(&arguments, kind, seed);
-            let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut progress = progress.lock();
             progress.run_times.add(started.elapsed(), &format!("{kind} --seed {seed}"));
             match outcome {
                 Ok(total) => progress.total.add(&total),
@@ -247,8 +247,7 @@ fn main() -> ExitCode {
     let completed = bar.position();
     bar.finish_and_clear();
     let seconds = began.elapsed().as_secs_f64();
-    let Progress { total, violations, run_times } =
-        progress.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let Progress { total, violations, run_times } = progress.into_inner();
     let (frames, faults, summary) = total.summary();
     println!("{completed} seeds, {violations} with a violation: {summary}");
     println!("{seconds:.1} s: {}; {}", pace(completed, frames, faults, began), run_times.summary());

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use indicatif::ProgressBar;
+use parking_lot::Mutex;
 use quorate_planted::{Bug, Planted, Subject};
 use quorate_sim::{
     Driver, QuorumSubject, RaftSubject, Scenario, Violation, Workload, run, run_cluster,
@@ -71,7 +71,7 @@ pub(crate) fn find_all(jobs: usize, page: Option<&Path>) -> ExitCode {
         };
         bar.suspend(|| println!("{line}"));
         bar.inc(1);
-        found.lock().unwrap_or_else(PoisonError::into_inner)[index] = seen;
+        found.lock()[index] = seen;
     };
     std::thread::scope(|scope| {
         for _ in 1..jobs.max(1) {
@@ -81,7 +81,7 @@ pub(crate) fn find_all(jobs: usize, page: Option<&Path>) -> ExitCode {
     });
     std::panic::set_hook(quiet);
     bar.finish_and_clear();
-    let found: Vec<Found> = found.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let found: Vec<Found> = found.into_inner();
     if let Some(page) = page
         && let Err(error) = write(page, &table(&searches, &found))
     {

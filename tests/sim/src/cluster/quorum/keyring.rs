@@ -1,8 +1,9 @@
 //! Validator signing keys: the current key, an optional next key, and retired keys.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_certificate::{Genesis, PublicKey, Scheme, SigningKey, ValidatorSet};
 use quorate_driver_api::Founder;
 use quorate_driver_quorum::Setup;
@@ -74,13 +75,9 @@ impl Keyring {
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Keys> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the genesis and keys that a node reads at startup.
     pub(super) fn setup(&self, node: NodeId) -> Option<Setup> {
-        let keys = self.lock();
+        let keys = self.0.lock();
         let files = keys.files.get(&node)?;
         let mut setup = Setup::new(keys.genesis.clone(), Arc::clone(&files.key));
         setup.founder = files.founder.clone();
@@ -98,7 +95,7 @@ impl Keyring {
 
     /// Returns the node's signing key for `public`, even if it is retired.
     pub(crate) fn of(&self, node: NodeId, public: &PublicKey) -> Option<Arc<SigningKey>> {
-        let keys = self.lock();
+        let keys = self.0.lock();
         keys.files.get(&node)?.all().find(|key| key.public() == public).cloned()
     }
 
@@ -109,7 +106,7 @@ impl Keyring {
         validators: &ValidatorSet,
     ) -> Option<Arc<SigningKey>> {
         let known = validators.get(node.number()).map(|known| &known.key);
-        let keys = self.lock();
+        let keys = self.0.lock();
         let files = keys.files.get(&node)?;
         files.all().find(|key| Some(key.public()) != known).cloned()
     }
@@ -123,7 +120,7 @@ impl Keyring {
         scheme: Scheme,
         has_followed: bool,
     ) -> Option<(Arc<SigningKey>, Arc<SigningKey>)> {
-        let mut keys = self.lock();
+        let mut keys = self.0.lock();
         let Keys { files, made, .. } = &mut *keys;
         let files = files.get_mut(&node)?;
         let known = &validators.get(node.number())?.key;
@@ -152,7 +149,7 @@ impl Keyring {
 
     /// Returns the key with which a node joins the validators, and whether its key files changed.
     pub(crate) fn fresh(&self, node: NodeId, scheme: Scheme) -> Option<(Arc<SigningKey>, bool)> {
-        let mut keys = self.lock();
+        let mut keys = self.0.lock();
         let Keys { files, made, .. } = &mut *keys;
         let files = files.get_mut(&node)?;
         let had = files.before.len();
@@ -168,7 +165,7 @@ impl Keyring {
 
     /// Discards next keys that were generated for an earlier validator set and never used.
     pub(crate) fn forget_unused(&self, validators: &ValidatorSet) {
-        for (node, files) in &mut self.lock().files {
+        for (node, files) in &mut self.0.lock().files {
             let known = validators.get(node.number()).map(|known| &known.key);
             if known.is_some_and(|known| known == files.key.public()) {
                 files.next = None;

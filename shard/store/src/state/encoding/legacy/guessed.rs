@@ -11,7 +11,8 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 /// Whether the maps at a site keep their order.
 static KEEPS_ORDER: RwLock<BTreeMap<Site, bool>> = RwLock::new(BTreeMap::new());
@@ -26,11 +27,7 @@ pub(crate) struct Site {
 impl Site {
     /// Records the result of the trials, and returns it.
     pub(super) fn remember(self, keeps_order: bool) -> bool {
-        *KEEPS_ORDER
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(self)
-            .or_insert(keeps_order)
+        *KEEPS_ORDER.write().entry(self).or_insert(keeps_order)
     }
 }
 
@@ -84,8 +81,7 @@ impl Guesses {
             }
             (Some(_), Some(_)) => None,
             (Some(site), None) => {
-                let known =
-                    KEEPS_ORDER.read().unwrap_or_else(PoisonError::into_inner).get(&site).copied();
+                let known = KEEPS_ORDER.read().get(&site).copied();
                 self.unknown.extend(known.is_none().then_some(site));
                 (known != Some(true)).then_some(Ordering::Less)
             }
