@@ -1,20 +1,18 @@
 //! The background tasks of a node.
 
-use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
-use std::task::Poll;
 
-use parking_lot::Mutex;
+use futures_util::FutureExt as _;
 use quorate_replicator::Backend;
-use tokio::task::JoinSet;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::problems::Reports;
 
 /// Tasks that end when their node is closed or dropped.
 #[derive(Debug)]
 pub(crate) struct Tasks {
-    running: Mutex<JoinSet<()>>,
+    stop: DropGuard,
     backend: Weak<dyn Backend>,
     reports: Arc<Reports>,
 }
@@ -22,11 +20,11 @@ pub(crate) struct Tasks {
 impl Tasks {
     pub(crate) fn new(backend: &Arc<dyn Backend>, reports: &Arc<Reports>) -> Self {
         let (backend, reports) = (Arc::downgrade(backend), Arc::clone(reports));
-        Self { running: Mutex::default(), backend, reports }
+        Self { stop: CancellationToken::new().drop_guard(), backend, reports }
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.running.lock().spawn(self.guard(task));
+        tokio::spawn(self.stop.token().clone().run_until_cancelled_owned(self.guard(task)));
     }
 
     /// Makes a panic of `task` stop the node, which would otherwise seem alive without it. tokio
@@ -36,19 +34,10 @@ impl Tasks {
         task: T,
     ) -> impl Future<Output = ()> + use<T> {
         let (backend, reports) = (Weak::clone(&self.backend), Arc::clone(&self.reports));
-        let mut task = Box::pin(task);
-        let outcome = poll_fn(move |context| {
-            match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))) {
-                Ok(poll) => poll.map(|()| None),
-                Err(panic) => {
-                    let text = panic.downcast_ref::<String>().map(String::as_str);
-                    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-                    Poll::Ready(Some(text.unwrap_or("no message").to_owned()))
-                }
-            }
-        });
         async move {
-            let Some(message) = outcome.await else { return };
+            let Err(panic) = AssertUnwindSafe(task).catch_unwind().await else { return };
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let message = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message");
             let cause = format!("a background task has panicked: {message}");
             tracing::error!(target: "quorate::fault", "the node stops, because {cause}");
             reports.fault.get_or_init(|| cause);
@@ -60,7 +49,7 @@ impl Tasks {
     }
 
     pub(crate) fn stop(&self) {
-        self.running.lock().abort_all();
+        self.stop.token().cancel();
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::pin::Pin;
 
-use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use crate::nodes::open::Opened;
 
@@ -18,20 +18,18 @@ pub(crate) type Stop = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(crate) struct Tasks {
     waiting: Vec<Task>,
     running: JoinSet<Result<(), String>>,
-    /// Dropped to stop the tasks.
-    wanted: watch::Sender<()>,
+    stop: CancellationToken,
 }
 
 impl Tasks {
     pub(crate) fn new(waiting: Vec<Task>) -> Self {
-        Self { waiting, running: JoinSet::new(), wanted: watch::Sender::new(()) }
+        Self { waiting, running: JoinSet::new(), stop: CancellationToken::new() }
     }
 
     /// Starts the tasks. Later calls have no effect.
     pub(crate) fn start(&mut self, node: &Opened) {
         for task in self.waiting.drain(..) {
-            let mut wanted = self.wanted.subscribe();
-            self.running.spawn(task(node, Box::pin(async move { _ = wanted.changed().await })));
+            self.running.spawn(task(node, Box::pin(self.stop.clone().cancelled_owned())));
         }
     }
 
@@ -47,7 +45,7 @@ impl Tasks {
 
     /// Stops the tasks, and waits until they have ended.
     pub(crate) async fn stop(mut self) {
-        drop(self.wanted);
+        self.stop.cancel();
         while self.running.join_next().await.is_some() {}
     }
 }

@@ -10,7 +10,6 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorate_replicator::{ClusterId, Inbound, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::admission::Admission;
@@ -70,7 +69,7 @@ pub(crate) struct Node {
 struct Running {
     /// None once the node closes.
     endpoint: Option<Arc<dyn Endpoint>>,
-    tasks: Option<JoinSet<()>>,
+    tasks: Option<TaskSet>,
     inbound: Option<Arc<dyn Inbound>>,
     clients: Option<Arc<dyn Clients>>,
     introductions: Option<Arc<dyn Introductions>>,
@@ -109,7 +108,7 @@ impl Node {
             changed: Notify::new(),
             running: Mutex::new(Running {
                 endpoint: Some(endpoint),
-                tasks: Some(JoinSet::new()),
+                tasks: Some(TaskSet::default()),
                 inbound: None,
                 clients: None,
                 introductions: None,
@@ -290,9 +289,7 @@ impl Node {
 
     /// Runs `task` until it ends or the node closes; drops it if the node has closed.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        if let Some(tasks) = &mut self.running().tasks {
-            // Reap finished tasks so that they do not accumulate.
-            while tasks.try_join_next().is_some() {}
+        if let Some(tasks) = &self.running().tasks {
             tasks.spawn_on(task, &self.runtime);
         }
     }
@@ -305,13 +302,7 @@ impl Node {
 
     /// Returns the number of running tasks, including the endpoint's.
     pub(crate) fn tasks(&self) -> usize {
-        let own = {
-            let mut running = self.running();
-            running.tasks.as_mut().map_or(0, |tasks| {
-                while tasks.try_join_next().is_some() {}
-                tasks.len()
-            })
-        };
+        let own = self.running().tasks.as_ref().map_or(0, TaskSet::running);
         own + self.endpoint_tasks.running()
     }
 
@@ -365,7 +356,7 @@ impl Node {
         let Running { endpoint, tasks, inbound, clients, introductions } =
             std::mem::take(&mut *self.running());
         drop((inbound, clients, introductions));
-        let (Some(endpoint), Some(mut tasks)) = (endpoint, tasks) else { return };
+        let (Some(endpoint), Some(tasks)) = (endpoint, tasks) else { return };
         self.is_closed.store(true, Ordering::Release);
         self.closed.send_replace(true);
         endpoint.close(&format!("{} is shutting down", self.id));
@@ -375,7 +366,7 @@ impl Node {
             // Let the serving tasks end on their own: they await child tasks that an abort would
             // leave behind. If the node has been dropped, no serving task is left.
             let _ = links.wait_for(|links| *links == 0).await;
-            tasks.shutdown().await;
+            tasks.stop().await;
             endpoint_tasks.end(async move { endpoint.wait_idle().await }).await;
             ended.send_replace(true);
         });

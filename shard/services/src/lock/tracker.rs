@@ -7,13 +7,13 @@ use quorate_replicator::ShardKey;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 /// The claims of a [`Locks`](crate::lock::Locks) and its clones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tracker {
     tasks: watch::Sender<Tasks>,
-    /// A channel of its own: every guard watches it, and must not wake up for other claims.
-    closed: watch::Sender<bool>,
+    closed: CancellationToken,
 }
 
 /// The name under which a later call can resume a claim or a lease.
@@ -49,12 +49,12 @@ impl Tracker {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        *self.closed.borrow()
+        self.closed.is_cancelled()
     }
 
     /// Waits until [`close`](Self::close) is called.
     pub(crate) async fn closed(&self) {
-        wait_for(&self.closed, |closed| *closed).await;
+        self.closed.cancelled().await;
     }
 
     /// Waits until no abandoned claim is left.
@@ -71,7 +71,7 @@ impl Tracker {
 
     /// Notifies all claims, and waits up to `within` for their tasks.
     pub(crate) async fn close(&self, within: Duration) {
-        self.closed.send_replace(true);
+        self.closed.cancel();
         let is_idle = |tasks: &Tasks| tasks.owned.is_empty() && tasks.abandoned.is_empty();
         // A node can be closed on any thread, and one without locks in a runtime without timers.
         if !is_idle(&self.tasks.borrow()) && Handle::try_current().is_ok() {
