@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_replicator::{
     AdminError, Backend, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Role,
-    Transport, join_unordered,
+    Transport,
 };
 use quorate_services::lock::Locks;
 
@@ -161,7 +162,7 @@ async fn hand_over(
         if round.is_empty() {
             return outcomes;
         }
-        outcomes.extend(join_unordered(round).await);
+        outcomes.extend(join_all(round).await);
     }
 }
 

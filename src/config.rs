@@ -20,7 +20,6 @@ mod origin;
 mod sections;
 mod settings;
 mod source;
-mod text;
 mod variables;
 
 use std::collections::BTreeMap;

@@ -164,7 +164,6 @@ mod config;
 mod disk_shortage;
 mod drivers;
 mod dropped_nodes;
-mod duration;
 mod error;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod forming;

@@ -5,11 +5,12 @@ mod stages;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::{LifeCycle, Stage};
 use quorate_replicator::{
     Backend, BackendExt as _, Consistency, Durability, GroupStatus, Health, NodeId, OpenError,
-    Position, ReadError, Session, Status, Transport, join_unordered,
+    Position, ReadError, Session, Status, Transport,
 };
 use quorate_shard::Shards;
 use quorate_shard::access::{Access, Caller, Policy};
@@ -289,7 +290,7 @@ impl Life {
 async fn barriers(backend: &Arc<dyn Backend>) -> Vec<Result<Position, ReadError>> {
     let shards = backend.shard_of_each_active_group();
     let barrier = |it| backend.read_barrier(it, Consistency::Linearizable, ATTEMPT_TIMEOUT);
-    join_unordered(shards.iter().map(barrier).collect()).await
+    join_all(shards.iter().map(barrier)).await
 }
 
 /// Returns whether a group has caught up, or has stopped and so serves nothing.

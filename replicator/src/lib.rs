@@ -69,7 +69,6 @@ mod histogram;
 mod history_id;
 mod id;
 mod in_flight;
-mod join;
 mod machine;
 mod member;
 mod metrics;
@@ -123,8 +122,6 @@ pub use history_id::HistoryId;
 pub use id::{ClusterId, GroupId, IdError, NodeId};
 #[doc(hidden)]
 pub use in_flight::InFlight;
-#[doc(hidden)]
-pub use join::join_unordered;
 pub use machine::{
     ApplicationHooks, Batch, BatchFrame, CheckpointPairs, CheckpointReader, DatabaseHooks,
     Outcomes, StateMachine,

@@ -19,7 +19,8 @@ use self::attempt::{Ticket, Try};
 pub use self::error::{SessionCloseError, SessionError};
 use self::pool::{Pool, PooledSession};
 pub use self::proposal::Proposal;
-use crate::join::join_unordered;
+use futures_util::future::join_all;
+
 use crate::{
     Backend, Commit, Decision, ErrorKind, Frame, GroupId, LogTime, Moved, ProposeError, Rejection,
     SessionId, ShardKey, Signer, planted,
@@ -331,7 +332,7 @@ impl Session {
             closing.push(self.backend.propose(close.map_err(signing_error)?, within));
         }
         // Close concurrently, so that a failure in one group does not affect the others.
-        join_unordered(closing).await.into_iter().try_for_each(|answer| match answer {
+        join_all(closing).await.into_iter().try_for_each(|answer| match answer {
             Ok(Decision::Accept(_)) | Err(ProposeError::SessionEnded) => Ok(()),
             Ok(_) => Err(SessionCloseError::Timeout),
             Err(error) => Err(error.into()),

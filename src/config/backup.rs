@@ -21,12 +21,12 @@ pub struct BackupConfig {
     /// configuration file is resolved against the file's directory.
     pub url: String,
     /// A node makes a backup when the newest one at `url` has this age.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub interval: Duration,
     /// How many of the newest backups stay.
     pub keep: u32,
     /// Further backups stay until they have this age.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub keep_for: Duration,
 }
 

@@ -12,7 +12,7 @@ use toml::de::{DeTable, DeValue};
 use super::cluster::SecretText;
 use super::sections::PLUGGED;
 use super::source::Source;
-use super::{Config, ConfigError, Origin, Sections, leaves, table, text, variables};
+use super::{Config, ConfigError, Origin, Sections, leaves, table, variables};
 
 /// Maximum size of a configuration file, to avoid reading a large data file passed by mistake.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -253,10 +253,8 @@ impl Setting {
             }
             _ => Value::String(value.clone()),
         };
-        // Reading `all` directly would compile a second decoder for every section.
-        let mut changed = toml::de::Deserializer::parse(&text::of(&all))
-            .and_then(Sections::deserialize)
-            .map_err(|error| refuse(error.message().to_string()))?;
+        let mut changed =
+            Sections::deserialize(all).map_err(|error| refuse(error.message().to_string()))?;
         changed.source = config.source;
         changed.origins = config.origins;
         changed.origins.insert(key, origin);

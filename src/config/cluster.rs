@@ -33,7 +33,7 @@ pub struct ClusterConfig {
     pub role: ClusterRole,
     /// How long a voter must be silent before this node, as a spare or with `replace_silent`,
     /// replaces it.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub replace_after: Duration,
     /// Whether this node, when it joins as a voter, waits to replace an unresponsive voter instead
     /// of increasing the number of voters.

@@ -16,7 +16,7 @@ pub struct ColdConfig {
     /// `durability = "memory"`.
     pub enabled: bool,
     /// How long a namespace stays in memory after its last use.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub idle: Duration,
     /// The size of the namespaces in memory, above which the least recently used move early.
     pub memory_bytes: u64,

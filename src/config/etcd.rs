@@ -49,10 +49,10 @@ pub struct EtcdConfig {
     /// URLs that replace the announced ones, each as `n1=https://HOST:PORT`.
     pub client_urls: Vec<String>,
     /// How often a watch that has asked for it learns the revision while it gets no events.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub progress_interval: Duration,
     /// The age at which revisions are compacted. Zero leaves that to clients, and to the quota.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub compact_after: Duration,
     /// Maximum length of each list of a transaction, like etcd's `--max-txn-ops`.
     pub txn_ops_max: u32,

@@ -35,22 +35,7 @@ fn typos(name: &str, known: &str) -> Option<usize> {
     // Scripts may have their own variables with names as common as `QUORATE_LISTEN`.
     let may_omit_section = !["backup", "cluster", "cold", "etcd", "http"].contains(&section);
     let typos = |known: &str| {
-        Some(edit_distance(name, known)).filter(|it| *it <= known.len() / CHARACTERS_PER_TYPO)
+        Some(strsim::levenshtein(name, known)).filter(|it| *it <= known.len() / CHARACTERS_PER_TYPO)
     };
     typos(known).or_else(|| typos(field).filter(|_| may_omit_section))
-}
-
-/// Returns the Levenshtein distance of two names, in bytes.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for old in from.bytes() {
-        let mut diagonal = row[0];
-        row[0] += 1;
-        for (at, new) in to.bytes().enumerate() {
-            let replaced = diagonal + usize::from(old != new);
-            diagonal = row[at + 1];
-            row[at + 1] = replaced.min(diagonal + 1).min(row[at] + 1);
-        }
-    }
-    row[to.len()]
 }

@@ -47,10 +47,10 @@ pub struct HttpConfig {
     pub connections_max: u32,
     /// How long the server waits for a client: for its handshake, for the head or the body of its
     /// next request, or for it to read more of a response.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub client_timeout: Duration,
     /// How long a namespace keeps the `Idempotency-Key` of a write that this node has received.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub idempotency_key_ttl: Duration,
     /// The number of threads for HTTP. They are separate from those that serve the node's peers.
     pub threads: u16,

@@ -8,7 +8,7 @@ use toml::{Table, Value};
 use super::builder::{self, BASE_DIR};
 use super::sections::PLUGGED;
 use super::source::Source;
-use super::{Config, ConfigError, Origin, leaves, table, text};
+use super::{Config, ConfigError, Origin, leaves, table};
 
 /// Why a configuration cannot be serialised.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ impl<'de> Deserialize<'de> for Config {
 
 /// Leaves the ranges to the opening of the node, because the program may still add a secret.
 fn read(table: &Table) -> Result<Config, ConfigError> {
-    let (name, text) = ("nested configuration".into(), text::of(table).into());
+    let (name, text) = ("nested configuration".into(), table.to_string().into());
     let mut config = builder::read(Source { name, text, directory: None })?;
     config.follow_secret();
     Ok(config)

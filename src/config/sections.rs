@@ -47,7 +47,7 @@ pub struct NodeConfig {
     /// During this time the node replays the log since its last checkpoint. If the timeout expires,
     /// opening fails, and the next attempt restarts the replay. With zero, opening does not wait;
     /// use [`Node::ready`](crate::Node::ready) instead.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub open_within: Duration,
     /// Whether to create a missing or empty data directory. Set it to `false` after the first
     /// start, so that a node whose disk is not mounted refuses to start.
@@ -68,7 +68,7 @@ pub struct NodeConfig {
     pub approved_revocations: Vec<String>,
     /// The pause between two scrubs. A scrub slowly reads all files to find corruption early. Zero
     /// turns scrubbing off.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub scrub_interval: Duration,
     /// The newest protocol version that this node agrees to. A group rises to a version once all
     /// its members agree, and older programs can then no longer read its data. Only
@@ -210,12 +210,12 @@ pub struct LimitsConfig {
     /// How far the log time of another node's batch may run ahead of the local estimate.
     ///
     /// The `quorum` driver ignores this setting and uses the value in the genesis.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub log_time_drift_max: Duration,
     /// How long a node that lags or is cut off may serve reads after their right was revoked.
     ///
     /// It has no effect in a cluster without access rules.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub access_staleness_max: Duration,
 }
 
@@ -252,7 +252,7 @@ pub struct CheckpointConfig {
     /// Approximate time between checkpoints, if anything was applied since the last one.
     ///
     /// With the default, a state above 1 MiB also waits for about as many bytes of log.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub interval: Duration,
 }
 
@@ -320,7 +320,7 @@ pub struct LogConfig {
     pub pinned_bytes_max: u64,
     /// How long a write and its flush may take before the disk counts as slow. If another node is
     /// faster, that one then gets the clients and the leadership.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub stall_timeout: Duration,
 }
 
@@ -349,7 +349,7 @@ pub struct RetainConfig {
     pub total_bytes: u64,
     /// Minimum time to retain a batch after its decision. Time during which no node is running does
     /// not count.
-    #[serde(with = "crate::duration")]
+    #[serde(with = "humantime_serde")]
     pub age: Duration,
     /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
     /// and refuses writes instead.

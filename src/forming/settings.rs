@@ -5,8 +5,9 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::join_all;
 use quorate_driver_raft::forming::{Introduction, RequestedRole};
-use quorate_replicator::{NodeId, Transport, host_port, join_unordered};
+use quorate_replicator::{NodeId, Transport, host_port};
 use quorate_transport_quic::tcp::TcpTransport;
 use quorate_transport_quic::{
     ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, QuicTransport, Secret,
@@ -178,5 +179,5 @@ pub(super) async fn introduce(
         let answer = answer.and_then(|answer| decode(&answer));
         (address, answer)
     };
-    join_unordered(addresses.into_iter().map(ask).collect()).await.into_iter().collect()
+    join_all(addresses.into_iter().map(ask)).await.into_iter().collect()
 }

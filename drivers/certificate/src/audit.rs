@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
+
 use crate::audited_change::AuditedChange;
 use crate::call::{CallError, verify_body_calls};
-use crate::codec::hex;
 use crate::decided::Decided;
 use crate::evidence::{Evidence, EvidenceError};
 use crate::genesis::Genesis;
@@ -81,8 +82,8 @@ pub enum AuditError {
     /// A header does not link to the preceding header.
     #[error(
         "height {height}: the header links to {}, but the previous header is {}",
-        hex(.named),
-        hex(.previous)
+        HEXLOWER.encode(.named),
+        HEXLOWER.encode(.previous)
     )]
     Previous {
         /// The height of the header.
@@ -153,8 +154,8 @@ pub enum AuditError {
     /// The history has a different header at the height of the expected tip.
     #[error(
         "height {height}: the header is {}, but the expected tip is {}",
-        hex(.found),
-        hex(.wanted)
+        HEXLOWER.encode(.found),
+        HEXLOWER.encode(.wanted)
     )]
     OtherTip {
         /// The height of the expected tip.

@@ -1,9 +1,10 @@
 //! The signatures that decided a batch, and how they are verified.
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 
 use crate::body::body_hash;
-use crate::codec::{Malformed, Reader, Writer, hex};
+use crate::codec::{Malformed, Reader, Writer};
 use crate::fault_model::FaultModel;
 use crate::genesis::ChainId;
 use crate::header::{BodyKind, Header, ValueId};
@@ -145,8 +146,8 @@ pub enum CertificateError {
     /// The certificate is for another header.
     #[error(
         "height {height}: the certificate is for header {}, but this header is {}",
-        hex(.certificate),
-        hex(.header)
+        HEXLOWER.encode(.certificate),
+        HEXLOWER.encode(.header)
     )]
     Value {
         /// The height of the batch.

@@ -13,9 +13,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 
 use crate::change::{CHANGES_MAX, ChangeError, MembersBody, ValidatorChange};
-use crate::codec::{Malformed, Reader, Writer, from_hex, hash, hex};
+use crate::codec::{Malformed, Reader, Writer, hash};
 use crate::fault_model::FaultModel;
 use crate::genesis::ChainId;
 use crate::key::{Signature, SigningError, SigningKey};
@@ -394,7 +395,7 @@ const FIRST_LINE: &str = "quorate change of validators 1";
 impl ChangeProposal {
     /// Returns the content of a proposal file: a description, and the encoding in hexadecimal.
     pub fn to_text(&self) -> String {
-        format!("{FIRST_LINE}\n# {self}\n{}\n", hex(&self.encode()))
+        format!("{FIRST_LINE}\n# {self}\n{}\n", HEXLOWER.encode(&self.encode()))
     }
 }
 

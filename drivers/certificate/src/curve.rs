@@ -21,8 +21,9 @@ pub(crate) fn check_point(key: &[u8; ED25519_KEY_BYTES]) -> Result<(), &'static 
 
 #[cfg(test)]
 mod tests {
+    use data_encoding::HEXLOWER;
+
     use super::*;
-    use crate::codec::from_hex;
     use crate::{PublicKey, Scheme, SigningKey};
 
     #[test]
@@ -65,7 +66,7 @@ mod tests {
             ("f0ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f", "canonical"),
         ] {
             for sign in [0, 0x80] {
-                let mut bytes = from_hex(digits).unwrap();
+                let mut bytes = HEXLOWER.decode(digits.as_bytes()).ok().unwrap();
                 bytes[31] |= sign;
                 let hybrid = [&bytes[..], ml_dsa.public().as_bytes()].concat();
                 for (scheme, bytes) in [(Scheme::Ed25519, bytes), (Scheme::Hybrid, hybrid)] {

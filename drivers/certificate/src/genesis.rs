@@ -3,9 +3,10 @@
 use std::fmt;
 use std::num::NonZeroU64;
 
+use data_encoding::HEXLOWER;
 use serde::Deserialize;
 
-use crate::codec::{Malformed, Reader, Writer, from_hex, hash, hex};
+use crate::codec::{Malformed, Reader, Writer, hash};
 use crate::fault_model::FaultModel;
 use crate::header::ValueId;
 use crate::scheme::Scheme;
@@ -138,7 +139,7 @@ impl Genesis {
              fault_model           = \"{}\"\n\
              scheme                = \"{}\"\nlog_time_drift_max_ms = {}\n",
             self.version(),
-            hex(&self.cluster),
+            HEXLOWER.encode(&self.cluster),
             self.fault_model,
             self.validators.scheme(),
             self.log_time_drift_max_ms,
@@ -246,7 +247,7 @@ impl ChainId {
 
 impl fmt::Display for ChainId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex(&self.0))
+        f.write_str(&HEXLOWER.encode(&self.0))
     }
 }
 
@@ -280,7 +281,9 @@ impl TryFrom<File> for Genesis {
     type Error = String;
 
     fn try_from(file: File) -> Result<Self, Self::Error> {
-        let cluster = from_hex(&file.cluster)
+        let cluster = HEXLOWER
+            .decode(&file.cluster.as_bytes())
+            .ok()
             .and_then(|bytes| <[u8; 16]>::try_from(bytes).ok())
             .ok_or("cluster must have 32 lower-case hexadecimal digits")?;
         let drift = file.log_time_drift_max_ms;

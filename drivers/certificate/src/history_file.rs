@@ -14,8 +14,10 @@
 
 use std::io::{self, Read, Write};
 
+use data_encoding::HEXLOWER;
+
 use crate::audit::{Audit, AuditError, AuditReport};
-use crate::codec::{Malformed, Reader, Writer, hex};
+use crate::codec::{Malformed, Reader, Writer};
 use crate::decided::Decided;
 use crate::evidence::Evidence;
 use crate::genesis::Genesis;
@@ -134,7 +136,7 @@ pub enum HistoryFileError {
         error: Malformed,
     },
     /// The file belongs to a different cluster.
-    #[error("wrong cluster: the genesis hash is {}, expected {}", hex(.found), hex(.wanted))]
+    #[error("wrong cluster: the genesis hash is {}, expected {}", HEXLOWER.encode(.found), HEXLOWER.encode(.wanted))]
     Genesis {
         /// The genesis hash in the file.
         found: [u8; 32],
@@ -148,7 +150,7 @@ pub enum HistoryFileError {
     #[error(
         "the end record (heights {first} to {height}, tip {}) does not match the content of the \
          file",
-        hex(.id)
+        HEXLOWER.encode(.id)
     )]
     End {
         /// The first height according to the end record.

@@ -8,9 +8,10 @@ use aws_lc_rs::signature::{
     ED25519, Ed25519KeyPair, KeyPair, ML_DSA_65, ML_DSA_65_SIGNING, ParsedPublicKey, PqdsaKeyPair,
 };
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Malformed, Reader, Writer, from_hex, hash, hex};
+use crate::codec::{Malformed, Reader, Writer, hash};
 use crate::curve;
 use crate::scheme::{
     ED25519_KEY_BYTES, ED25519_SIGNATURE_BYTES, ML_DSA_65_SIGNATURE_BYTES, Scheme,
@@ -124,7 +125,7 @@ impl SigningKey {
     pub fn to_text(&self) -> String {
         let bytes = self.to_bytes();
         let (_, secret) = bytes.split_at(1);
-        format!("{KEY_TEXT}{}:{}\n", self.scheme(), hex(secret))
+        format!("{KEY_TEXT}{}:{}\n", self.scheme(), HEXLOWER.encode(secret))
     }
 
     /// Parses the content of a key file.
@@ -140,7 +141,7 @@ impl SigningKey {
         };
         let (scheme, digits) = line.split_once(':').ok_or_else(|| wrong("it has no scheme"))?;
         let scheme: Scheme = scheme.parse().map_err(|problem: String| wrong(&problem))?;
-        let secret = from_hex(digits).ok_or_else(|| {
+        let secret = HEXLOWER.decode(digits.as_bytes()).ok().ok_or_else(|| {
             wrong("the secret must be an even number of lower-case hexadecimal digits")
         })?;
         Self::from_bytes(&[&[scheme.code()], &secret[..]].concat())
@@ -302,13 +303,13 @@ impl Eq for PublicKey {}
 
 impl fmt::Debug for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PublicKey({}:{})", self.scheme(), hex(&self.fingerprint()))
+        write!(f, "PublicKey({}:{})", self.scheme(), HEXLOWER.encode(&self.fingerprint()))
     }
 }
 
 impl From<PublicKey> for String {
     fn from(key: PublicKey) -> Self {
-        format!("{}:{}", key.scheme(), hex(key.as_bytes()))
+        format!("{}:{}", key.scheme(), HEXLOWER.encode(key.as_bytes()))
     }
 }
 
@@ -320,7 +321,9 @@ impl TryFrom<String> for PublicKey {
             .split_once(':')
             .ok_or("expected a key of the form SCHEME:HEX, as in ed25519:0a1b...")?;
         let scheme: Scheme = scheme.parse()?;
-        let bytes = from_hex(digits)
+        let bytes = HEXLOWER
+            .decode(digits.as_bytes())
+            .ok()
             .ok_or("expected pairs of lower-case hexadecimal digits after the scheme of the key")?;
         Self::from_bytes(scheme, &bytes).map_err(|error| error.to_string())
     }
@@ -357,7 +360,12 @@ impl Signature {
 
 impl fmt::Debug for Signature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Signature({} bytes, {}..)", self.0.len(), hex(self.0.get(..4).unwrap_or(&[])))
+        write!(
+            f,
+            "Signature({} bytes, {}..)",
+            self.0.len(),
+            HEXLOWER.encode(self.0.get(..4).unwrap_or(&[]))
+        )
     }
 }
 
@@ -422,7 +430,7 @@ mod tests {
             assert_eq!(SigningKey::from_text(file.trim_end()).unwrap().public(), key.public());
             for text in ["", "-----BEGIN PRIVATE KEY-----", &file[..file.len() - 3], &file[9..]] {
                 let problem = SigningKey::from_text(text).unwrap_err().to_string();
-                assert!(!problem.contains(&hex(&key.to_bytes()[1..5])), "{problem}");
+                assert!(!problem.contains(&HEXLOWER.encode(&key.to_bytes()[1..5])), "{problem}");
             }
             let text = String::from(key.public().clone());
             assert_eq!(&PublicKey::try_from(text).unwrap(), key.public());
@@ -437,20 +445,22 @@ mod tests {
     #[test]
     fn ed25519_matches_rfc_8032() {
         // RFC 8032, 7.1, test 1.
-        let seed = from_hex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60");
+        let seed = HEXLOWER
+            .decode("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60".as_bytes())
+            .ok();
         let public = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
         let signature = "e5564300c360ac729086e2cc806e828a84877f1eb8e5d974d873e06522490155\
                          5fb8821590a33bacc61e39701cf9b46bd25bf5f0595bbe24655141438e7a100b";
         let key = SigningKey::from_bytes(&[&[1][..], &seed.unwrap()].concat()).unwrap();
         assert_eq!(String::from(key.public().clone()), format!("ed25519:{public}"));
-        assert_eq!(hex(key.sign(b"").unwrap().as_bytes()), signature);
+        assert_eq!(HEXLOWER.encode(key.sign(b"").unwrap().as_bytes()), signature);
     }
 
     #[test]
     fn debug_output_omits_secret() {
         for scheme in Scheme::ALL {
             let key = SigningKey::generate(scheme).unwrap();
-            let secret = hex(key.to_bytes().get(1..9).unwrap());
+            let secret = HEXLOWER.encode(key.to_bytes().get(1..9).unwrap());
             assert!(!format!("{key:?} {key:#?}").contains(&secret));
         }
     }

@@ -86,8 +86,6 @@ pub use change_proposal::{
     ApprovalError, CHANGE_PROPOSAL_BYTES_MAX, ChangeProposal, ChangeProposalError,
 };
 pub use codec::Malformed;
-#[doc(hidden)]
-pub use codec::hex;
 pub use decided::Decided;
 pub use evidence::{Evidence, EvidenceError};
 pub use fault_model::FaultModel;

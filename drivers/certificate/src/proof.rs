@@ -1,9 +1,10 @@
 //! Self-contained proofs that a frame was decided.
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 
 use crate::body::{FrameProof, ProvenFrame};
-use crate::codec::{Malformed, Reader, Writer, hex};
+use crate::codec::{Malformed, Reader, Writer};
 use crate::decided::Decided;
 use crate::genesis::Genesis;
 use crate::header::{BodyKind, HEADER_BYTES, ValueId};
@@ -68,7 +69,7 @@ pub struct VerifiedProof {
 #[non_exhaustive]
 pub enum ProofError {
     /// The proof belongs to a different cluster.
-    #[error("wrong cluster: the genesis hash is {}, expected {}", hex(.found), hex(.wanted))]
+    #[error("wrong cluster: the genesis hash is {}, expected {}", HEXLOWER.encode(.found), HEXLOWER.encode(.wanted))]
     Genesis {
         /// The genesis hash in the proof.
         found: [u8; 32],

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{from_hex, hex};
 use crate::header::ValueId;
 
 /// A height and its header id, which identify the whole history up to that height.
@@ -23,7 +23,7 @@ pub struct Tip {
 
 impl fmt::Display for Tip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.height, hex(&self.id))
+        write!(f, "{}:{}", self.height, HEXLOWER.encode(&self.id))
     }
 }
 
@@ -33,7 +33,7 @@ impl FromStr for Tip {
     fn from_str(text: &str) -> Result<Self, String> {
         let parsed = text.split_once(':').and_then(|(height, digits)| {
             let height = height.parse().ok().filter(|height| *height > 0)?;
-            Some(Self { height, id: from_hex(digits)?.try_into().ok()? })
+            Some(Self { height, id: HEXLOWER.decode(digits.as_bytes()).ok()?.try_into().ok()? })
         });
         parsed.ok_or_else(|| {
             format!(

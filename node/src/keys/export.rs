@@ -5,6 +5,7 @@
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
 use quorate::kv::{Entry, OrgPage, OrgReadOptions, PageToken, ReadOptions, Scan};
 use quorate::{Kv, SessionId, ShardKey};
 
@@ -205,7 +206,7 @@ impl Export<'_> {
     fn write(&mut self, shard: &ShardKey, entries: &[Entry]) -> Result<(), Failure> {
         for entry in entries {
             let Ok(key) = std::str::from_utf8(&entry.key) else {
-                let key = quorate::certificate::hex(&entry.key);
+                let key = HEXLOWER.encode(&entry.key);
                 eprint_line(&format!("{shard}: skipped key 0x{key}, which is not UTF-8\n"));
                 self.exit = Exit::Problems;
                 continue;

@@ -5,11 +5,12 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use quorate::access::operation_of;
 use quorate::audit::{AuditOptions, StoredAuditError, prove};
 use quorate::certificate::{
-    DecidedFrame, Genesis, PROOF_BYTES_MAX, PROOF_MAGIC, ProvenFrame, VerifiedProof, hex,
+    DecidedFrame, Genesis, PROOF_BYTES_MAX, PROOF_MAGIC, ProvenFrame, VerifiedProof,
 };
 use quorate::kv::{Op, TransactionOp};
 use quorate::{Bytes, Config, GroupId, ReadError, ShardKey, builtin};
@@ -164,12 +165,12 @@ fn report(shown: &VerifiedProof, output: Output) -> Result<(), Failure> {
             json!({
                 "ok": true,
                 "effect_proved": false,
-                "genesis": hex(genesis),
+                "genesis": HEXLOWER.encode(genesis),
                 "group": group,
                 "height": height,
-                "id": hex(id),
+                "id": HEXLOWER.encode(id),
                 "slot": slot,
-                "session": hex(session),
+                "session": HEXLOWER.encode(session),
                 "serial": serial,
                 "shard": shard,
                 "op": op.as_ref().map_or(Value::Null, op_as_json),
@@ -187,9 +188,9 @@ fn report(shown: &VerifiedProof, output: Output) -> Result<(), Failure> {
                  batch    {}\n\
                  genesis  {}\n\
                  effect   not proved: a condition, a limit or an access rule may have refused it",
-                hex(session),
-                hex(id),
-                hex(genesis)
+                HEXLOWER.encode(session),
+                HEXLOWER.encode(id),
+                HEXLOWER.encode(genesis)
             )
         },
     )

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use quorate::certificate::hex;
+use data_encoding::HEXLOWER;
 use quorate::{Client, GroupStatus, Health, NodeId, Problem, Status};
 use serde_json::{Value, json};
 
@@ -311,7 +311,7 @@ fn as_text(status: &Status, data_dir: &str) -> String {
             group.log_first,
             group.log_time,
             group.sessions,
-            hex(&group.history),
+            HEXLOWER.encode(&group.history),
         );
         if let Some(protocol) = group.protocol {
             text += &format!("\nprotocol     {protocol}");

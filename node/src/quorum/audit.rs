@@ -4,9 +4,10 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use quorate::audit::{AuditOptions, StoredAuditError, stored, stored_groups};
 use quorate::certificate::{
-    AuditError, AuditReport, Genesis, HistoryFileError, Tip, audit_history, hex,
+    AuditError, AuditReport, Genesis, HistoryFileError, Tip, audit_history,
 };
 use quorate::setup::files::GENESIS_FILE;
 use quorate::{Config, GroupId, builtin};
@@ -226,16 +227,16 @@ fn as_json(audited: &AuditReport) -> serde_json::Value {
     } = audited;
     json!({
         "ok": true,
-        "genesis": hex(genesis),
+        "genesis": HEXLOWER.encode(genesis),
         "group": group,
         "first": first,
-        "inherited": inherited.map(|state| hex(&state)),
+        "inherited": inherited.map(|state| HEXLOWER.encode(&state)),
         "height": height,
-        "id": hex(id),
+        "id": HEXLOWER.encode(id),
         "epoch": epoch,
         "changes": changes.iter().map(|change| json!({
             "height": change.height,
-            "id": hex(&change.id),
+            "id": HEXLOWER.encode(&change.id),
             "change": change.words,
             "approved_by": change.approved_by,
         })).collect::<Vec<_>>(),
@@ -259,7 +260,7 @@ fn as_text(audited: &AuditReport) -> String {
             "all heights, {first} to {height}, are decided by their validators; they \
              continue from another driver's state at index {}, with history hash {}",
             first - 1,
-            hex(state)
+            HEXLOWER.encode(state)
         ),
         (first, height, None) => format!(
             "heights {first} to {height} are decided by their validators; earlier heights \
@@ -268,7 +269,7 @@ fn as_text(audited: &AuditReport) -> String {
     };
     let mut text = format!(
         "{what}\ngenesis  {}\ngroup    g{group}\nepoch    {epoch}\ntip      {}",
-        hex(genesis),
+        HEXLOWER.encode(genesis),
         Tip { height: *height, id: *id }
     );
     for change in changes {

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate::builtin;
-use quorate::certificate::{ChangeProposal, NewKey, PublicKey, SigningKey, ValidatorChange, hex};
-use quorate::{Config, NodeId};
+use data_encoding::HEXLOWER;
+use quorate::certificate::{ChangeProposal, NewKey, PublicKey, SigningKey, ValidatorChange};
+use quorate::{Config, NodeId, builtin};
 use serde_json::json;
 
 use crate::cli::{Global, Output, ValidatorCommand};
@@ -123,10 +123,10 @@ fn new_keys(change_proposal: &ChangeProposal) -> impl Iterator<Item = (u64, &Pub
 /// Describes a change with the values that operators compare: its keys, and its digest.
 fn details(change_proposal: &ChangeProposal) -> String {
     let key = |(node, key): (u64, &PublicKey)| {
-        format!("\nkey      n{node} {} {}", key.scheme(), hex(&key.fingerprint()))
+        format!("\nkey      n{node} {} {}", key.scheme(), HEXLOWER.encode(&key.fingerprint()))
     };
     let keys: String = new_keys(change_proposal).map(key).collect();
-    format!("{change_proposal}{keys}\ndigest   {}", hex(&change_proposal.digest()))
+    format!("{change_proposal}{keys}\ndigest   {}", HEXLOWER.encode(&change_proposal.digest()))
 }
 
 /// Prints what files would change, and with --connect what that would do to the cluster.
@@ -137,9 +137,11 @@ pub(crate) async fn show(
     output: Output,
 ) -> Result<Exit, Failure> {
     let change_proposal = read_all(files)?;
-    let key = |(node, key): (u64, &PublicKey)| json!({ "node": node, "scheme": key.scheme().to_string(), "key": hex(&key.fingerprint()) });
-    let (keys, digest) =
-        (Vec::from_iter(new_keys(&change_proposal).map(key)), hex(&change_proposal.digest()));
+    let key = |(node, key): (u64, &PublicKey)| json!({ "node": node, "scheme": key.scheme().to_string(), "key": HEXLOWER.encode(&key.fingerprint()) });
+    let (keys, digest) = (
+        Vec::from_iter(new_keys(&change_proposal).map(key)),
+        HEXLOWER.encode(&change_proposal.digest()),
+    );
     let json = || json!({ "change": change_proposal.to_string(), "keys": keys, "digest": digest });
     print_as(output, json, || details(&change_proposal))?;
     if global.connect.is_some()

@@ -5,7 +5,8 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate::certificate::{Genesis, Scheme, SigningKey, Validator, hex};
+use data_encoding::HEXLOWER;
+use quorate::certificate::{Genesis, Scheme, SigningKey, Validator};
 use quorate::setup::files::{GENESIS_FILE, KEY_FILE};
 use quorate::setup::{Cluster, Founding, GenesisOptions};
 use quorate::{ClusterId, Config, NodeId, builtin};
@@ -76,11 +77,11 @@ pub(crate) fn describe(genesis: &Genesis) -> String {
     let (validators, frames) =
         (genesis.validators(), if genesis.signed_frames() { "signed" } else { "unsigned" });
     let founder = |Validator { node, power, key }: &Validator| {
-        format!("\nfounder  n{node}, power {power}, key {}", hex(&key.fingerprint()))
+        format!("\nfounder  n{node}, power {power}, key {}", HEXLOWER.encode(&key.fingerprint()))
     };
     format!(
         "genesis  {}\nrules    fault model {}, scheme {}, {frames} frames{}",
-        hex(&genesis.hash()),
+        HEXLOWER.encode(&genesis.hash()),
         genesis.fault_model(),
         validators.scheme(),
         String::from_iter(validators.validators().iter().map(founder))

@@ -4,9 +4,10 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use data_encoding::HEXLOWER;
 use quorate::NodeId;
 use quorate::builtin::{self, DataDirInfo, shell_word};
-use quorate::certificate::{FaultModel, hex};
+use quorate::certificate::FaultModel;
 use quorate::setup::files::{CLIENT_FILE, GENESIS_FILE, NODE_FILE, SECRET_FILE, lock};
 use quorate::setup::{Cluster, GenesisOptions};
 use quorate::tls::CertificateInfo;
@@ -397,7 +398,7 @@ fn next_steps(cluster: &Cluster, out: &Path, clients: &[String], needs_switch: b
         let genesis = &founding.genesis;
         text += &format!(
             "\ngenesis {}, fault model {}, scheme {}\n",
-            hex(&genesis.hash()),
+            HEXLOWER.encode(&genesis.hash()),
             genesis.fault_model(),
             genesis.validators().scheme()
         );

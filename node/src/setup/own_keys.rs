@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use quorate::certificate::{Genesis, SigningKey, hex};
+use data_encoding::HEXLOWER;
+use quorate::certificate::{Genesis, SigningKey};
 use quorate::setup::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE, lock};
 use quorate::setup::{Cluster, Founding};
 use quorate::tls::{Authority, CertificateInfo, Identity, Secret, Subject};
@@ -56,7 +57,8 @@ pub(crate) fn init(arguments: &InitValidatorArgs, output: Output) -> Result<Exit
         }
         card.write(directory)
     })?;
-    let (card, key) = (out.join(Card::file_name(node.node)), hex(&key.public().fingerprint()));
+    let (card, key) =
+        (out.join(Card::file_name(node.node)), HEXLOWER.encode(&key.public().fingerprint()));
     let (card, program) = (card.display().to_string(), program::name());
     print_done(
         output,
@@ -179,8 +181,7 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
         write_node_config(&cluster, &card, into)?;
     }
     let config = into.join(NODE_FILE);
-    let json =
-        || json!({ "genesis": hex(&genesis.hash()), "config": config.display().to_string() });
+    let json = || json!({ "genesis": HEXLOWER.encode(&genesis.hash()), "config": config.display().to_string() });
     print_done(output, json, || match is_first {
         true => next_steps(&genesis, &config, founder.is_none() || *returning),
         false => "the TLS certificates are replaced, and the node loads them by itself".into(),

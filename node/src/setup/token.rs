@@ -1,6 +1,6 @@
 //! `quorate certs new-token`: makes a token, of which the nodes get only a hash.
 
-use quorate::certificate::hex;
+use data_encoding::HEXLOWER;
 use quorate::setup::files::lock;
 use quorate::tls::{Subject, sha256_hex};
 use quorate::{ClusterId, SessionId};
@@ -19,7 +19,8 @@ pub(crate) fn run(
 ) -> Result<Exit, Failure> {
     // Tokens and certificates name the same principals.
     Subject::client(ClusterId::new([0; 16]), name).map_err(Failure::usage)?;
-    let half = || SessionId::random().map(|it| hex(&it.bytes())).map_err(Failure::service);
+    let half =
+        || SessionId::random().map(|it| HEXLOWER.encode(&it.bytes())).map_err(Failure::service);
     let token = half()? + &half()?;
     let _lock = lock(&tokens.with_file_name(""));
     let earlier: String = read_if_present(tokens)?.lines().flat_map(|line| [line, "\n"]).collect();

@@ -6,10 +6,9 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use data_encoding::HEXLOWER;
 use indicatif::HumanBytes;
-use quorate::certificate::hex;
-use quorate::{Config, GroupId};
-use quorate::{Consistency, Position};
+use quorate::{Config, Consistency, GroupId, Position};
 use quorate_backup::{
     BackupError, BackupId, BackupInfo, BackupOptions, Created, Repository, RestoreOptions,
     RestorePoint, StoreError,
@@ -235,7 +234,7 @@ fn as_text(backup: &BackupInfo) -> String {
 
 pub(crate) fn group_json(position: Position, history: &[u8; 32]) -> Value {
     let Position { group, epoch, index, .. } = position;
-    json!({ "group": group.number(), "epoch": epoch, "index": index, "history": hex(history) })
+    json!({ "group": group.number(), "epoch": epoch, "index": index, "history": HEXLOWER.encode(history) })
 }
 
 /// Lists the first groups with their index and history hash, and counts the rest.
@@ -245,7 +244,7 @@ pub(crate) fn groups_text<'a>(
     let more = groups.len().saturating_sub(GROUPS_LISTED_MAX);
     let line = |(position, history): (Position, &[u8; 32])| {
         let group = position.group.to_string();
-        format!("{group:<12} index {}, history {}", position.index, hex(history))
+        format!("{group:<12} index {}, history {}", position.index, HEXLOWER.encode(history))
     };
     let mut lines: Vec<_> = groups.take(GROUPS_LISTED_MAX).map(line).collect();
     lines.extend((more > 0).then(|| format!("             and {more} more groups")));

@@ -1,9 +1,9 @@
 //! `quorate driver`: shows or switches the driver of a stopped node's data directory.
 
+use data_encoding::HEXLOWER;
 use quorate::builtin::{
     self, DataDirInfo, GroupSwitched, SwitchError, SwitchOptions, SwitchReport, shell_word,
 };
-use quorate::certificate::hex;
 use quorate::{Config, Durability, NodeError};
 use serde_json::{Value, json};
 
@@ -11,12 +11,11 @@ use crate::cli::{DriverCommand, Output, SwitchArgs};
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::{open, stored};
-use crate::plug_ins;
-use crate::program;
 use crate::quorum::change_file::JOIN_FILE;
 use crate::setup::founding::QUORUM;
 use crate::terminal::output::{print_as, print_done};
 use crate::terminal::stderr::eprint_line;
+use crate::{plug_ins, program};
 
 /// Maximum number of namespaces listed in text output.
 const NAMESPACES_LISTED_MAX: usize = 8;
@@ -130,7 +129,7 @@ fn as_json(report: &SwitchReport) -> Value {
             "group": group.group.number(),
             "epoch": group.position.epoch,
             "index": group.position.index,
-            "history": hex(&group.history),
+            "history": HEXLOWER.encode(&group.history),
             "sessions": group.sessions,
             "pairs": group.pairs,
             "may_be_missing": group.missing,

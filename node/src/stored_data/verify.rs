@@ -1,7 +1,7 @@
 //! `quorate verify`: checks every stored record and checkpoint, without writing and without a node.
 
+use data_encoding::HEXLOWER;
 use quorate::builtin::VerifyReport;
-use quorate::certificate::hex;
 use quorate::{Config, Durability};
 use serde_json::{Value, json};
 
@@ -56,9 +56,9 @@ fn as_json(report: &VerifyReport) -> Value {
         "log_entries": report.log_entries,
         "checkpoint": report.checkpoint,
         "checkpoint_pairs": report.checkpoint_pairs,
-        "checkpoint_digest": hex(&report.checkpoint_digest),
+        "checkpoint_digest": HEXLOWER.encode(&report.checkpoint_digest),
         "applied": report.applied,
-        "history": hex(&report.history),
+        "history": HEXLOWER.encode(&report.history),
         "sessions": report.sessions,
         "outdated_log": report.outdated_log,
     })
@@ -68,7 +68,7 @@ fn as_text(report: &VerifyReport) -> String {
     let checkpoint = match report.checkpoint {
         0 => "none yet".into(),
         index => {
-            let digest = hex(&report.checkpoint_digest);
+            let digest = HEXLOWER.encode(&report.checkpoint_digest);
             format!("at {index}, {} pairs, digest {digest}", report.checkpoint_pairs)
         }
     };
@@ -83,7 +83,7 @@ fn as_text(report: &VerifyReport) -> String {
         report.log_entries,
         report.log_first,
         report.applied,
-        hex(&report.history),
+        HEXLOWER.encode(&report.history),
         report.sessions,
     )
 }

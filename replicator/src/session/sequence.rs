@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use super::attempt::{Attempt, Try};
 use super::error::SessionError;
 use super::{Session, deadline_after, redirection, sign, signing_error};
-use crate::join::join_unordered;
 use crate::limits::{RUN_BYTES_MAX, SESSION_UNSETTLED_MAX};
 use crate::{Backoff, Commit, Decision, GroupId, ProposeError, ShardKey};
 
@@ -89,7 +89,7 @@ impl Session {
         while !chunks.is_empty() {
             let deciding = chunks.into_values().map(|chunk| self.decide_chunk(chunk, within));
             let mut moved = Vec::new();
-            for mut chunk in join_unordered(deciding.collect()).await {
+            for mut chunk in join_all(deciding).await {
                 outcomes.append(&mut chunk.outcomes);
                 moved.append(&mut chunk.moved);
             }

@@ -60,9 +60,7 @@ pub(crate) fn key_id(der: &[u8]) -> Result<String, CredentialError> {
 
 /// Returns the SHA-256 of `bytes`, as `sha256sum` prints it.
 pub fn sha256_hex(bytes: &[u8]) -> String {
-    let hash = digest::digest(&digest::SHA256, bytes);
-    let halves = hash.as_ref().as_chunks().0;
-    format!("{:032x}{:032x}", u128::from_be_bytes(halves[0]), u128::from_be_bytes(halves[1]))
+    data_encoding::HEXLOWER.encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }
 
 /// Returns the common names of a certificate's subject and issuer.

@@ -9,8 +9,8 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_replicator::join_unordered;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -86,8 +86,7 @@ pub(crate) fn delay(address: &str) -> Option<&'static str> {
 /// Returns whether a socket needs IPv6 to reach these `host:port`s, or may need it later.
 pub async fn need_ipv6(addresses: &BTreeSet<String>) -> bool {
     let lookups = addresses.iter().map(|it| timeout(START_PATIENCE, lookup(it)));
-    let found =
-        Vec::from_iter(join_unordered(lookups.collect()).await.into_iter().flatten().flatten());
+    let found = Vec::from_iter(join_all(lookups).await.into_iter().flatten().flatten());
     match found.is_empty() {
         true => !addresses.is_empty() && ipv6_socket_reaches_ipv4(),
         false => found.iter().any(|of_name| of_name.iter().all(SocketAddr::is_ipv6)),

@@ -1,7 +1,8 @@
 //! Encodings must never change, because signatures must remain verifiable for years.
 
+use data_encoding::HEXLOWER;
 use quorate_certificate::{
-    BodyKind, CallFrame, FaultModel, Scheme, VoteType, call_bytes, checkpoint_bytes, hex,
+    BodyKind, CallFrame, FaultModel, Scheme, VoteType, call_bytes, checkpoint_bytes,
     proposal_bytes, session_of, vote_bytes,
 };
 
@@ -45,6 +46,6 @@ fn encodings_match_golden_file() {
         ("checkpoint", checkpoint_bytes(&chain, 6, &id, &[[7; 32], [8; 32]], &[9; 32])),
     ];
     let found: String =
-        lines.iter().map(|(name, bytes)| format!("{name}: {}\n", hex(bytes))).collect();
+        lines.iter().map(|(name, bytes)| format!("{name}: {}\n", HEXLOWER.encode(bytes))).collect();
     assert_eq!(found, include_str!("golden.txt"), "found:\n{found}");
 }

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::join_all;
 use quorate_driver_api::{Admin as EngineRequest, Inspector};
 use quorate_host_core::{HashedFrame, ProvedBatch, checkpoint_position};
 use quorate_replicator::{
@@ -20,7 +21,7 @@ use quorate_replicator::{
     Durability, EventStream, Frame, FrameId, FrameRole, GroupId, GroupStatus, Handler, Health,
     HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Resource,
     Route, Scope, ShardKey, Signer, Status, SubscribeError, Subscription, Transport,
-    join_unordered, routed_barrier,
+    routed_barrier,
 };
 use quorate_storage::{CheckpointStore, Disk, LogReader};
 use tokio::runtime::Handle;
@@ -354,7 +355,7 @@ impl Admin for HostNode {
                 let changed = change(group);
                 async move { changed.await.err().map(|error| (group, error)) }
             });
-            let failed = join_unordered(changes.collect()).await.into_iter().flatten();
+            let failed = join_all(changes).await.into_iter().flatten();
             if let Some((group, error)) = failed.min_by_key(|(group, _)| *group) {
                 if group == 0 {
                     return Err(error);

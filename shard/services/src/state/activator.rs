@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_replicator::{
     BackendExt as _, Backoff, Consistency, Error, ErrorKind, GroupStatus, NodeId, ShardKey,
-    join_unordered,
 };
 use quorate_shard::Kv;
 use quorate_shard::state::{TypeStatus, wire};
@@ -82,7 +82,7 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
                 };
                 (shard.clone(), progress)
             });
-            for (shard, progress) in join_unordered(settled.collect()).await {
+            for (shard, progress) in join_all(settled).await {
                 match progress {
                     Ok(Progress::Done) => continue,
                     Ok(Progress::Announced) => (backoff, has_announced) = (BACKOFF, true),

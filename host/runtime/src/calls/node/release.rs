@@ -3,10 +3,10 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_host_core::release_payload;
 use quorate_replicator::{
     AdminError, Backend as _, BackendExt as _, Consistency, Cursor, Position, Session, ShardKey,
-    join_unordered,
 };
 
 use super::HostNode;
@@ -30,14 +30,13 @@ impl HostNode {
         // No group releases anything unless the whole cursor is valid.
         let shards = self.shard_of_each_group();
         let checks = shards.iter().map(|shard| self.checked_release(shard, cursor, call));
-        let releases: Vec<_> =
-            join_unordered(checks.collect()).await.into_iter().collect::<Result<_, _>>()?;
+        let releases: Vec<_> = join_all(checks).await.into_iter().collect::<Result<_, _>>()?;
 
         let this = self.this.upgrade().expect("the caller has a reference");
         let session = Session::new(this).map_err(|error| refused(error.to_string()))?;
         let left = deadline.saturating_sub(self.clock.now());
         let propose = |(shard, position)| session.propose(shard, release_payload(position), left);
-        let outcomes = join_unordered(releases.into_iter().flatten().map(propose).collect()).await;
+        let outcomes = join_all(releases.into_iter().flatten().map(propose)).await;
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop)).map_err(unfinished)
     }
 

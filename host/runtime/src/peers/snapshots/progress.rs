@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytesize::ByteSize;
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 
@@ -42,12 +43,6 @@ impl fmt::Display for SnapshotProgress {
             SnapshotDirection::Out => "sent",
             SnapshotDirection::In => "received",
         };
-        let (unit, name) = if bytes < 10 << 20 { (1 << 10, "KiB") } else { (1 << 20, "MiB") };
-        write!(
-            f,
-            "snapshot at index {index}: {} of {} {name} {what}",
-            done / unit,
-            bytes.div_ceil(unit)
-        )
+        write!(f, "snapshot at index {index}: {} of {} {what}", ByteSize(done), ByteSize(bytes))
     }
 }

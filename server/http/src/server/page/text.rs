@@ -17,9 +17,7 @@ pub(super) fn counted(number: u64, one: &str, many: &str) -> String {
 
 /// Formats a size in binary units.
 pub(super) fn bytes(size: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    let power = size.max(1).ilog(1024);
-    format!("{} {}", rounded(size as f64 / 1024_u64.pow(power) as f64), UNITS[power as usize])
+    bytesize::ByteSize(size).to_string()
 }
 
 /// Formats a latency that is given in seconds.
