@@ -178,7 +178,7 @@ fn check_same(
 
 /// Moves all entries of `from` up into `to`, and removes `from`.
 fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
-    let sync = || quorate_storage::directory::flush(&File::open(to)?);
+    let sync = || quorate_storage::files::flush(&File::open(to)?);
     sync()?;
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
         fs::rename(entry.path(), to.join(entry.file_name()))?;

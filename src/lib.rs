@@ -261,8 +261,6 @@ pub use quorate_services::state::database;
 pub use quorate_services::watch;
 #[doc(inline)]
 pub use quorate_shard::{self as shard, Kv, Shards, access, kv, moves};
-#[doc(hidden)]
-pub use quorate_storage::directory;
 #[cfg(feature = "quic")]
 pub use quorate_transport_quic::{NetworkConfig, NetworkStatus};
 pub use transports::{TransportKind, Transports};

@@ -1,8 +1,6 @@
 //! The files of a cluster directory. Existing clusters depend on these names.
 
 use std::fs::{self, File};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use crate::setup::error::SetupError;
@@ -73,13 +71,12 @@ pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), SetupError> {
 }
 
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), SetupError> {
-    let file = File::options().write(true).create_new(true).mode(mode).open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+    quorate_storage::files::write_new(path, text.as_bytes(), mode)
         .map_err(|error| SetupError::file(path, error))
 }
 
 /// Makes the names in a directory durable.
 pub(crate) fn sync_directory(directory: &Path) -> Result<(), SetupError> {
-    let synced = File::open(directory).and_then(|it| quorate_storage::directory::flush(&it));
+    let synced = File::open(directory).and_then(|it| quorate_storage::files::flush(&it));
     synced.map_err(|error| SetupError::file(directory, error))
 }

@@ -3,9 +3,9 @@
 //! Their directory is named after the store id. A restore or a driver switch chooses a new id, so
 //! the MANIFEST activates the new data and its key in one step.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use quorate_driver_api::Founder;
 use quorate_driver_quorum::{QuorumConfig, Setup};
 use quorate_host::data_dir_info;
 use quorate_replicator::SessionId;
+use quorate_storage::files::write_new;
 
 use super::error::KeyError;
 use crate::{Config, LimitsConfig};
@@ -66,10 +67,7 @@ fn write(setup: &Setup, path: &Path) -> io::Result<()> {
         (names.key_file, setup.key.to_text(), 0o600),
         (names.genesis_file, setup.genesis.to_toml(), 0o644),
     ] {
-        let path = unfinished.join(name);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
+        write_new(&unfinished.join(name), text.as_bytes(), mode)?;
     }
     File::open(&unfinished)?.sync_all()?;
     fs::rename(unfinished, path)

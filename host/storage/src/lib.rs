@@ -12,7 +12,7 @@
 //! the highest watermark of those checkpoints. [`Log`] is driven by its caller, so the simulator
 //! runs the same code as a node. `SimDisk` requires the default feature `sim-disk`.
 
-pub mod directory;
+pub mod files;
 
 mod checkpoint;
 mod data_dir;

@@ -11,6 +11,7 @@ use quorate::certificate::{
 };
 use quorate::setup::files::GENESIS_FILE;
 use quorate::{Config, GroupId, builtin};
+use quorate_storage::files::create_new;
 use serde_json::json;
 
 use crate::cli::{AuditArgs, Output};
@@ -19,7 +20,7 @@ use crate::keys::proof;
 use crate::nodes::open;
 use crate::setup::founding::{QUORUM, read_genesis};
 use crate::terminal::output::print_as;
-use crate::terminal::output_file::{Access, create_new};
+use crate::terminal::output_file::Access;
 use crate::terminal::stderr::eprint_line;
 
 /// Length of the prefix that identifies the type of a file.

@@ -2,9 +2,10 @@
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Seek as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use quorate_storage::files;
 use rustix::io::Errno;
 use tempfile::{Builder, TempDir, TempPath};
 
@@ -156,11 +157,7 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Writes a new file. Fails if the name exists, even as a dangling symbolic link.
 pub(crate) fn write_new(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
-    let mut file = create_new(path, access.new_mode())?;
-    file.write_all(content).and_then(|()| file.sync_all()).inspect_err(|_| {
-        // A partial file would block the next attempt.
-        let _ = fs::remove_file(path);
-    })
+    files::write_new(path, content, access.new_mode())
 }
 
 /// Copies a regular file with its owner and mode, if it exists. A link at `to` is replaced.
@@ -179,7 +176,7 @@ pub(crate) fn back_up(path: &Path, to: &Path, access: Access) -> io::Result<()> 
 
 /// Makes the creation or removal of `path` durable.
 pub(crate) fn sync_directory_of(path: &Path) -> io::Result<()> {
-    quorate::directory::flush_if_supported(directory_of(path))
+    files::flush_if_supported(directory_of(path))
 }
 
 fn directory_of(path: &Path) -> &Path {
@@ -230,11 +227,9 @@ fn temporary_name() -> Builder<'static, 'static> {
 }
 
 fn temporary_beside(path: &Path, mode: u32) -> io::Result<(File, TempPath)> {
-    Ok(temporary_name().make_in(directory_of(path), |path| create_new(path, mode))?.into_parts())
-}
-
-pub(crate) fn create_new(path: &Path, mode: u32) -> io::Result<File> {
-    File::options().read(true).write(true).create_new(true).mode(mode).open(path)
+    Ok(temporary_name()
+        .make_in(directory_of(path), |path| files::create_new(path, mode))?
+        .into_parts())
 }
 
 /// Gives `file` the owner, group and mode of `old`.

@@ -58,7 +58,7 @@ impl ImportState {
     ) -> io::Result<(Self, bool)> {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            quorate::directory::flush_if_supported(parent)?;
+            quorate_storage::files::flush_if_supported(parent)?;
         }
         let path = directory.join(format!("{digest}.json"));
         if !anew {

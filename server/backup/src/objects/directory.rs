@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_storage::directory::flush_if_supported;
+use quorate_storage::files::flush_if_supported;
 
 use crate::objects::error::Failure;
 use crate::objects::object::Object;

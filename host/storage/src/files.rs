@@ -1,8 +1,23 @@
-//! Flushes of directories, which some shares and FUSE mounts refuse.
+//! Durable files outside a [`Disk`](crate::Disk), such as keys and backups.
 
-use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+
+/// Creates a file that must not exist, with the permissions `mode`.
+pub fn create_new(path: &Path, mode: u32) -> io::Result<File> {
+    File::options().read(true).write(true).create_new(true).mode(mode).open(path)
+}
+
+/// Writes and flushes a file that must not exist. The caller flushes its directory.
+pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let mut file = create_new(path, mode)?;
+    file.write_all(content).and_then(|()| file.sync_all()).inspect_err(|_| {
+        // A partial file would block the next attempt.
+        let _ = fs::remove_file(path);
+    })
+}
 
 /// Makes the names in a directory durable.
 ///
