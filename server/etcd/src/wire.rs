@@ -144,7 +144,7 @@ pub(crate) fn malformed(problem: impl std::fmt::Display) -> Status {
 }
 
 /// Leaves the decoding to [`decode`], so that tonic's streams are compiled once for all messages.
-pub(crate) struct Codec;
+struct Codec;
 
 impl Decoder for Codec {
     type Item = Bytes;

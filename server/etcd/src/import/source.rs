@@ -128,7 +128,7 @@ impl Source {
         let all = WatchCreate { key: ALL, range_end: ALL, start_revision, ..Default::default() };
         let create_request = Some(WatchCreate { prev_kv: true, fragment: true, ..all });
         let request = WatchRequest { create_request, ..Default::default() };
-        let responses = self.0.stream("Watch/Watch", &request).await?;
+        let responses = self.0.stream("Watch/Watch", request).await?;
         Ok(Watch {
             responses,
             through: 0,
@@ -144,7 +144,7 @@ fn is_too_large(status: &Status) -> bool {
 }
 
 pub(super) struct Watch {
-    responses: Streaming<Bytes>,
+    responses: Streaming<WatchResponse>,
     /// The last revision whose events have all arrived.
     through: i64,
     heard_at: Instant,
@@ -158,7 +158,7 @@ impl Watch {
         let (mut events, mut bytes) = (Vec::new(), 0);
         let mut ready = timeout(SILENCE, next(&mut self.responses)).await.ok();
         while let Some(response) = ready {
-            let response: WatchResponse = response?;
+            let response = response?;
             if response.compact_revision > 0 {
                 return Err(ImportError::Compacted);
             } else if response.canceled {
