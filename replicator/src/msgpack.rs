@@ -1,28 +1,16 @@
 //! Decodes MessagePack from a disk or a peer.
 //!
-//! It accepts the same bytes as the decoder of `rmp-serde`, which compiles its whole parser again
-//! for each type.
-//!
-//! Each call limits the nesting to `depth_max`, because deeper data could overflow the stack.
+//! `depth_max` limits the nesting of lists and maps, because deeper data could overflow the stack.
+//! `rmp-serde` does not count the variants of enums. So for a type whose variant can hold the type
+//! itself, first decode the bytes as [`IgnoredAny`](serde::de::IgnoredAny), which counts them.
 
-#[macro_use]
-mod deserializer;
-#[cfg(test)]
-mod equivalence;
-mod marked;
-mod outline;
-mod reader;
-
-pub use marked::{MARK, decode_marked};
-pub use outline::{Form, Head, Outline, split_at_extensions};
-use rmp_serde::decode::Error;
+use rmp_serde::Deserializer;
+use rmp_serde::decode::{Error, ReadRefReader};
 use serde::Deserialize;
-
-use reader::Reader;
 
 /// Decodes the first value of `bytes`, and ignores what follows it.
 pub fn decode_first<'a, T: Deserialize<'a>>(bytes: &'a [u8], depth_max: usize) -> Result<T, Error> {
-    T::deserialize(&mut Reader::new(bytes, depth_max))
+    T::deserialize(&mut decoder(bytes, depth_max))
 }
 
 /// Decodes one value. Returns `None` if bytes follow it.
@@ -31,9 +19,23 @@ pub fn decode_all<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     depth_max: usize,
 ) -> Result<Option<T>, Error> {
-    let mut reader = Reader::new(bytes, depth_max);
-    let value = T::deserialize(&mut reader)?;
-    Ok(reader.is_at_end().then_some(value))
+    let mut decoder = decoder(bytes, depth_max);
+    let value = T::deserialize(&mut decoder)?;
+    Ok(is_at_end(&mut decoder).then_some(value))
+}
+
+type Decoder<'a> = Deserializer<ReadRefReader<'a, [u8]>>;
+
+#[inline]
+fn decoder(bytes: &[u8], depth_max: usize) -> Decoder<'_> {
+    let mut decoder = Deserializer::from_read_ref(bytes);
+    decoder.set_max_depth(depth_max);
+    decoder
+}
+
+/// The decoder does not show its position, but fails in this way only if no byte is left.
+fn is_at_end(decoder: &mut Decoder<'_>) -> bool {
+    matches!(bool::deserialize(decoder), Err(Error::InvalidMarkerRead(_)))
 }
 
 #[cfg(test)]

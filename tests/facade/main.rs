@@ -18,6 +18,7 @@ mod cluster;
 mod cold;
 mod config;
 mod custom_driver;
+mod deep_nesting;
 #[cfg(all(feature = "raft", feature = "quorum", feature = "quic"))]
 mod default_rights;
 mod driver_switch;

@@ -12,12 +12,13 @@ pub(crate) mod denial;
 pub(crate) mod refusal;
 mod version;
 
+use std::fmt;
+use std::marker::PhantomData;
+
 use bytes::Bytes;
 use quorate_replicator::msgpack;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use std::fmt;
-use std::marker::PhantomData;
 
 pub use version::VERSION;
 
@@ -63,6 +64,9 @@ pub fn open_op(payload: &[u8]) -> Result<(u16, &[u8]), Refusal> {
 }
 
 /// Decodes a body, borrowing byte strings from it. All bytes must be used up.
+///
+/// The limit on nesting does not count the variants of enums. For a recursive enum, first decode
+/// the body as [`IgnoredAny`](serde::de::IgnoredAny), so that a client cannot overflow the stack.
 ///
 /// # Errors
 ///

@@ -136,6 +136,7 @@ pub mod envelope;
 pub mod kv;
 pub mod limits;
 pub mod moves;
+pub mod msgpack;
 pub mod state;
 
 mod builder;

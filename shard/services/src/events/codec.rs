@@ -2,7 +2,7 @@
 
 use quorate_replicator::msgpack;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 /// Why a value could not be encoded or decoded.
 pub type CodecError = Box<dyn std::error::Error + Send + Sync>;
@@ -37,6 +37,8 @@ impl Codec for MessagePack {
     fn decode<T: DeserializeOwned>(data: &[u8]) -> Result<T, CodecError> {
         /// As in `serde_json`.
         const DEPTH_MAX: usize = 128;
+        // This also counts the variants of a recursive enum, each of which may hold a list.
+        msgpack::decode_first::<IgnoredAny>(data, 2 * DEPTH_MAX)?;
         Ok(msgpack::decode_first(data, DEPTH_MAX)?)
     }
 }

@@ -21,7 +21,7 @@ mod trials;
 pub(super) mod unstable;
 pub(super) mod writer;
 
-use quorate_replicator::msgpack::{self, MARK};
+use quorate_replicator::msgpack;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -30,6 +30,7 @@ use self::legacy::{protocol_4, protocol_5};
 use self::writer::{Writer, Written};
 use crate::envelope;
 use crate::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};
+use crate::msgpack::{MARK, decode_marked};
 
 /// Maximum nesting of replies and answers. A caller decodes them on its own stack.
 const ANSWER_DEPTH_MAX: usize = 1024;
@@ -146,7 +147,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 
 pub(super) fn decode_nested<T: DeserializeOwned>(bytes: &[u8], depth: usize) -> Result<T, String> {
     let decoded = match bytes {
-        [MARK, marked @ ..] => msgpack::decode_marked(marked, depth),
+        [MARK, marked @ ..] => decode_marked(marked, depth),
         plain => msgpack::decode_first(plain, depth + 1),
     };
     decoded.map_err(|error| match error {

@@ -3,12 +3,11 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_replicator::msgpack::{Form, MARK, Outline};
-
 use super::codecs::Codec;
 use super::encoding::Encoding;
 use super::encoding::writer::Header;
 use crate::limits::REQUEST_DEPTH_MAX;
+use crate::msgpack::{Form, MARK, Outline};
 
 /// Limits how many fields are tested by leaving them out, because each test decodes the command.
 pub(super) const TRIALS_MAX: usize = 32;

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use quorate_replicator::frozen_text::LACKS_FIELD;
-use quorate_replicator::msgpack::{Form, Outline};
 
 use super::checkpoint::TypesState;
 use super::encoding::Encoding;
 use super::fields::{Fields, TRIALS_MAX, is_blank};
 use super::registry::Type;
+use crate::msgpack::{Form, Outline};
 
 /// Checks a command that this program can decode. A command that a node with the same program has
 /// admitted always passes.

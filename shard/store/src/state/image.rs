@@ -16,7 +16,6 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use quorate_replicator::msgpack::{MARK, split_at_extensions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -31,6 +30,7 @@ use super::encoding::{Encoding, decode_nested, difference};
 use super::panics::catching;
 use super::stored_map::{self, EntryEcho, Frozen, Pairs, pair_key};
 use crate::limits::STORED_DEPTH_MAX;
+use crate::msgpack::{MARK, split_at_extensions};
 
 /// The fields are cut into chunks, because the values of a checkpoint are limited.
 const CHUNK_BYTES: usize = 1 << 20;

@@ -8,8 +8,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_replicator::msgpack::Head;
-
 use super::encoding::draft::Draft;
 use super::panics::catching;
 use super::registry::Type;
@@ -17,6 +15,7 @@ use super::schema::join;
 use super::schema::node::{Id, Node};
 use super::stored_map::{Pairs, values_of};
 use super::value::Value;
+use crate::msgpack::Head;
 
 /// A trial decodes the whole value. A type with more suspects than this loses the others.
 const SUSPECTS_MAX: usize = 1024;

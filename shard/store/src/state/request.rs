@@ -4,7 +4,6 @@
 //! means the same.
 
 use quorate_replicator::frozen_text::{FrozenText, LACKS_FIELD};
-use quorate_replicator::msgpack::Outline;
 use quorate_replicator::{Error, ErrorKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -13,6 +12,7 @@ use super::codecs::Codec;
 use super::encoding::Encoding;
 use super::encoding::draft::Draft;
 use super::fields::{Fields, Without, is_blank};
+use crate::msgpack::Outline;
 
 /// A hash table is very unlikely to keep its order through this many decodings.
 const DECODINGS_AS_PROOF: usize = 64;

@@ -7,12 +7,12 @@ mod probe;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
 
-use quorate_replicator::msgpack::{Form, Outline};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::node::{Id, Node};
 use super::fields::Entry;
+use crate::msgpack::{Form, Outline};
 
 /// A graph of nodes, whose first is the type itself. An empty one reveals nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

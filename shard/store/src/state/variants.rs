@@ -14,7 +14,7 @@ pub(super) fn of_type<T: DeserializeOwned>() -> &'static [&'static str] {
 /// Returns the variant of an encoded enum: a string, or the key of a map with one entry.
 pub(super) fn of_encoded(bytes: &[u8]) -> Option<&str> {
     const MAP_OF_ONE: u8 = 0x81;
-    let bytes = bytes.strip_prefix(&[quorate_replicator::msgpack::MARK]).unwrap_or(bytes);
+    let bytes = bytes.strip_prefix(&[crate::msgpack::MARK]).unwrap_or(bytes);
     rmp_serde::from_slice(bytes.strip_prefix(&[MAP_OF_ONE]).unwrap_or(bytes)).ok()
 }
 

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, btree_map};
 
 use bytes::Bytes;
-use quorate_replicator::msgpack::{Form, Outline};
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointReader, Frame, GroupId, LogTime, Outcomes, Pair, Position,
     RestoreError, ShardKey, StateMachine,
 };
 use quorate_shard::limits::REQUEST_DEPTH_MAX;
+use quorate_shard::msgpack::{Form, Outline};
 use quorate_shard::state::wire;
 use quorate_shard::{ShardMachine, Shards, envelope};
 

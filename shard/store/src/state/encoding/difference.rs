@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_replicator::msgpack::Head;
-
 use super::findings::{Doubt, Source};
 use super::tree::{Node, Tree, local_hash};
 use super::trial::NEIGHBOURS_AS_PROOF;
 use super::trials::{self, Echo};
 use super::unstable::Unstable;
 use super::writer::Error;
+use crate::msgpack::Head;
 
 /// Checks that `again`, the result of decoding and encoding `first`, has lost nothing. Hash tables
 /// must be sorted in both, and in the results of `echo`.

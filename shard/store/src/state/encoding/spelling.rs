@@ -2,7 +2,7 @@
 //!
 //! These rules affect bytes that are hashed, so adding a spelling needs a new protocol version.
 
-use quorate_replicator::msgpack::Head;
+use crate::msgpack::Head;
 
 /// A scalar in a form that is the same for equal spellings.
 #[derive(PartialEq, Eq, Hash)]

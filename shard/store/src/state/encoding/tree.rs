@@ -4,10 +4,9 @@ use std::fmt::Write as _;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::ops::Range;
 
-use quorate_replicator::msgpack::Head;
-
 use super::spelling::{Spelling, is_negative_zero};
 use super::writer::{Error, Header};
+use crate::msgpack::Head;
 
 /// An encoding, and where its lists and maps end. A scalar takes no memory.
 pub(crate) struct Tree<'a> {

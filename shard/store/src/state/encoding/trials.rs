@@ -7,12 +7,11 @@
 
 use std::ops::Range;
 
-use quorate_replicator::msgpack::Head;
-
 use super::findings::Doubt;
 use super::tree::{Item, Node, Tree};
 use super::trial::{Stage, Trial};
 use super::writer::MARKED;
+use crate::msgpack::Head;
 
 /// The number of rounds that decode the whole value. Most trials end within them, and the others
 /// continue on a pruned copy.

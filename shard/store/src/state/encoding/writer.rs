@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::Range;
 
-use quorate_replicator::msgpack::MARK;
 use serde::ser::{self, Serialize, Serializer};
 
 use super::findings::{Doubt, Findings, Source};
@@ -22,6 +21,7 @@ use super::legacy::guessed::{Guesses, Site, has_random_order};
 use super::set_aside::{self, PLACEHOLDER};
 use super::spelling::is_negative_zero;
 use crate::limits::{REQUEST_DEPTH_MAX, VALUE_DEPTH_MAX};
+use crate::msgpack::MARK;
 
 const NIL: u8 = 0xc0;
 

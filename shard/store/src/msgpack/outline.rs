@@ -62,8 +62,7 @@ impl<'a> Outline<'a> {
 
 /// A scalar, or the header of a list or map with the number of its items.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[allow(missing_docs, reason = "these are the types of MessagePack")]
-pub enum Head<'a> {
+pub(crate) enum Head<'a> {
     Integer(i128),
     Float(f64),
     Text(&'a str),
@@ -75,7 +74,7 @@ pub enum Head<'a> {
 impl<'a> Head<'a> {
     /// Reads the first head in `bytes`. Also returns its encoded length, including preceding marks.
     #[inline]
-    pub fn of(bytes: &'a [u8]) -> Result<(Self, usize), Error> {
+    pub(crate) fn of(bytes: &'a [u8]) -> Result<(Self, usize), Error> {
         let mut reader = Reader::new(bytes, usize::MAX);
         // Fast path: decode the common cases without building a `Token`.
         match bytes.first().copied().map(Marker::from_u8) {
@@ -99,7 +98,7 @@ impl<'a> Head<'a> {
 }
 
 /// Returns the bytes before, between and after the values of an extension type.
-pub fn split_at_extensions(bytes: &[u8]) -> Result<Vec<&[u8]>, Error> {
+pub(crate) fn split_at_extensions(bytes: &[u8]) -> Result<Vec<&[u8]>, Error> {
     let (mut reader, mut pieces, mut piece) = (Reader::new(bytes, usize::MAX), Vec::new(), bytes);
     while !reader.is_at_end() {
         let before = reader.rest().len();

@@ -14,14 +14,14 @@ use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Unexpected, Vis
 use super::reader::{Reader, Rest, Token, Wanted};
 
 /// The one byte that begins no MessagePack value.
-pub const MARK: u8 = 0xc1;
+pub(crate) const MARK: u8 = 0xc1;
 
 /// How many options and newtypes may nest for each allowed level of depth. They need their own
 /// limit, because they consume stack without consuming input.
 const WRAPPERS_PER_LEVEL: usize = 4;
 
 /// Decodes `bytes`, whose lists, maps and variants may nest `depth_max` levels deep.
-pub fn decode_marked<'a, T: Deserialize<'a>>(
+pub(crate) fn decode_marked<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     depth_max: usize,
 ) -> Result<T, Error> {
@@ -64,6 +64,15 @@ enum Nesting {
 }
 
 type Visited<'de, V> = Result<<V as Visitor<'de>>::Value, Error>;
+
+/// Defines methods of a `Deserializer` that differ only in what they ask the reader for.
+macro_rules! wanting {
+    ($wanted:ident: $($method:ident $(($($unused:ty),+))?)+) => {
+        $(fn $method<V: Visitor<'de>>(self, $($(_: $unused,)+)? visitor: V) -> Visited<'de, V> {
+            self.visit(Wanted::$wanted, visitor)
+        })+
+    };
+}
 
 impl<'de> Decoder<'de> {
     fn nested<T>(
