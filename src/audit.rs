@@ -6,9 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use quorate_certificate::{
     Audit, AuditError, AuditReport, BodyKind, Decided, DecidedFrame, Evidence, Genesis, Header,
-    HistoryError, HistoryWriter, ProvenFrame, ValidatorHistory, ValueId, frames_of, hex,
+    HistoryError, HistoryWriter, ProvenFrame, ValidatorHistory, ValueId, frames_of,
 };
 use quorate_replicator::{ErrorKind, GroupId, into_error};
 use quorate_storage::{
@@ -259,7 +260,7 @@ fn walk(
             return differs(kind.name().into(), header.kind.name().into());
         }
         if entry.tag.0 != header.id() {
-            return differs(hex(&entry.tag.0), hex(&header.id()));
+            return differs(HEXLOWER.encode(&entry.tag.0), HEXLOWER.encode(&header.id()));
         }
         each(LogItem::Batch(kind), decided)
     })?;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_certificate::{DecidedFrame, Header};
 use quorate_replicator::GroupId;
 use tokio::sync::OnceCell;

@@ -60,7 +60,7 @@ impl Stream for AcceptedStream {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Accepted>> {
         let Self { handover, yielded, end, .. } = self.get_mut();
         // The end is checked first, so that no batch can arrive unseen before it.
-        end.take_if(|end| end.get_mut().is_ok_and(|end| end.as_mut().poll(context).is_ready()));
+        end.take_if(|end| end.get_mut().as_mut().poll(context).is_ready());
         let mut state = handover.lock();
         if let Some(accepted) = state.batch.pop_front() {
             if state.batch.is_empty() {

@@ -352,7 +352,7 @@ impl Session {
             let open = match signer {
                 Some(signer) => {
                     let open = signer.open_session(&frame.shard, &self.backend.status());
-                    let open = lock(pool).opening(group, open.map_err(signing_error)?);
+                    let open = pool.lock().opening(group, open.map_err(signing_error)?);
                     open.ok_or(ProposeError::SessionEnded)?
                 }
                 None => Frame::open_session(frame.id.session, frame.shard.clone()),
@@ -360,7 +360,7 @@ impl Session {
             let left = deadline.saturating_duration_since(self.backend.now());
             match self.backend.propose(open.clone(), left).await? {
                 Decision::Accept(_) => {
-                    lock(pool).mark_opened(group, frame.id.session, &frame.shard);
+                    pool.lock().mark_opened(group, frame.id.session, &frame.shard);
                     return Ok(true);
                 }
                 // The frame is not proposed. The next attempt retries the opening.
@@ -369,10 +369,10 @@ impl Session {
                 Decision::Reject(Rejection::Expired)
                     if signer.is_some() && self.backend.now() < deadline =>
                 {
-                    lock(pool).forget_opening(group, &open)
+                    pool.lock().forget_opening(group, &open)
                 }
                 Decision::Reject(rejection) => {
-                    lock(pool).replace_ended(group, frame.id).map_err(signing_error)?;
+                    pool.lock().replace_ended(group, frame.id).map_err(signing_error)?;
                     return Err(ProposeError::Invalid {
                         reason: format!("the session could not be opened: {rejection}"),
                     });

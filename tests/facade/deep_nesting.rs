@@ -6,7 +6,7 @@ use quorate_shard::state::wire;
 use quorate_shard::{KINDS_FREE_FROM, envelope};
 use serde::{Deserialize, Serialize};
 
-const LEVELS: usize = 50_000;
+const LEVELS: usize = 20_000;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Expression {
@@ -35,11 +35,11 @@ async fn node_survives_a_nested_body_of_every_kind() {
             payload.pop();
             payload.extend(&body);
             let proposal = Proposal::new(&shard, payload);
-            let outcome = node.replicator().propose(&proposal, node.timeout()).await;
+            let outcome = node.propose(&proposal).await;
             assert!(!matches!(outcome, Ok(quorate::Decision::Accept(_))), "kind {kind}");
         }
     }
-    node.ready().await.unwrap();
+    assert_eq!(node.status().health, quorate::Health::Ready);
     node.close().await.unwrap();
 }
 

@@ -406,7 +406,7 @@ impl FromStr for ChangeProposal {
     fn from_str(text: &str) -> Result<Self, Malformed> {
         let mut lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
         let (first, digits, rest) = (lines.next(), lines.next(), lines.next());
-        let bytes = digits.and_then(from_hex);
+        let bytes = digits.and_then(|digits| HEXLOWER.decode(digits.as_bytes()).ok());
         match (first, bytes, rest) {
             (Some(FIRST_LINE), Some(bytes), None) => Self::decode(&bytes),
             _ => Err(Malformed::new(

@@ -102,6 +102,7 @@ impl ReadGate {
         let mut state = self.lock();
         state.is_closed = true;
         self.emptied.wait_while(&mut state, |state| state.readers > 0);
+        drop(state);
         Applying(self)
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use parking_lot::Mutex;
 use quorate::account::{Holder, Share};
 use quorate::{HttpTls, Kv};
 use quorate_http::axum::extract::Request;

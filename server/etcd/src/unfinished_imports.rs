@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use quorate::etcd::protocol::{self, Failure, Summary};
 use quorate::kv::{KvReadError, ReadOptions};
 use quorate::{Kv, Node, ProblemKind, ShardKey};

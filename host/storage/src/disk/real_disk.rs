@@ -16,7 +16,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::process::geteuid;
 
 use super::{Disk, DiskFile, OpenMode};
-use crate::{directory, shell_word};
+use crate::{files, shell_word};
 
 /// Files under a directory of the operating system.
 #[derive(Clone, Debug)]
@@ -152,7 +152,7 @@ impl Disk for RealDisk {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
         created.map_err(|error| self.explain(&path, error))?;
         // Callers cannot sync the directories above the root.
-        parents.iter().try_for_each(|parent| directory::flush(&File::open(parent)?))
+        parents.iter().try_for_each(|parent| files::flush(&File::open(parent)?))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -184,7 +184,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        directory::flush(&*self.directory(self.path(dir)?)?)
+        files::flush(&*self.directory(self.path(dir)?)?)
     }
 
     fn pause(&self, duration: Duration) {

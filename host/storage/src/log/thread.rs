@@ -346,7 +346,7 @@ impl Writer {
     fn wait_for_room(&self) {
         let mut state = self.queue.state();
         state.writer_sleeps = true;
-        drop(self.queue.work.wait_timeout(state, FULL_RETRY));
+        self.queue.work.wait_for(&mut state, FULL_RETRY);
     }
 
     fn finish(&mut self) -> Result<(), LogError> {

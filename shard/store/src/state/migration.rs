@@ -1,6 +1,6 @@
 //! Activates the types that a batch has defined, and migrates their values.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use quorate_replicator::{Batch, Outcomes, Position};
 
@@ -33,7 +33,15 @@ pub(crate) fn activate(
         let from = types.group.catalog().define(&name, definition, shape);
         let migrating = registry.get(&name).ok().filter(|own| from > 0 && own.migrates(from, to));
         if let Some(name) = migrating.map(|own| own.name) {
-            let has_value = |shard: &Arc<Shard>| shard.state.read().values.get(name).is_some();
+            let has_value = |shard: &Arc<Shard>| {
+                shard
+                    .state
+                    .read()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .values
+                    .get(name)
+                    .is_some()
+            };
             let shards = world.all().into_iter().filter(has_value);
             migrations.extend(shards.map(|shard| Migration { shard, name, versions: (from, to) }));
         }

@@ -1,7 +1,7 @@
 //! A subscriber that records the frames it receives, and stalls or fails on demand.
 
 use async_trait::async_trait;
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{
     Accepted, Bytes, Cursor, FrameId, FrameRole, Handler, HandlerError, Position,
 };

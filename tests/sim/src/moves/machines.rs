@@ -41,7 +41,8 @@ pub(super) struct Machines {
 impl Machines {
     pub(super) fn new(Layout { groups, home_groups }: Layout, history_bytes: u64) -> Self {
         let builder = builder().history_bytes(history_bytes);
-        let (first, shards) = builder.cold(Mutex::new(Vec::new()), ColdLimits::default()).build();
+        let (first, shards) =
+            builder.cold(std::sync::Mutex::new(Vec::new()), ColdLimits::default()).build();
         let router = first.router().expect("the shard machine has a router");
         let mut machines: Vec<Box<dyn StateMachine>> = vec![Box::new(first)];
         for number in 1..groups {

@@ -218,7 +218,7 @@ impl BulkSource for Source {
     async fn read(&self, offset: u64, bytes_max: usize) -> Result<Bytes, String> {
         let cached = || {
             // Do not block: the lock is held during disk reads.
-            let source = self.source.try_lock().ok()?;
+            let source = self.source.try_lock()?;
             source.read_cached(offset, bytes_max)
         };
         let bytes = match cached() {

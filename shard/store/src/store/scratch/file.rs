@@ -1,8 +1,7 @@
 //! The scratch file for cold namespaces.
 
+use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
-
-use parking_lot::Mutex;
 
 /// A scratch file for [cold namespaces](crate::ShardsBuilder::cold).
 ///
@@ -27,7 +26,7 @@ pub trait ColdFile: fmt::Debug + Send + Sync + 'static {
 /// A file in memory, for tests and simulations.
 impl ColdFile for Mutex<Vec<u8>> {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut file = self.lock();
+        let mut file = self.lock().unwrap_or_else(PoisonError::into_inner);
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let end = start + bytes.len();
         if file.len() < end {
@@ -38,7 +37,7 @@ impl ColdFile for Mutex<Vec<u8>> {
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        let file = self.lock();
+        let file = self.lock().unwrap_or_else(PoisonError::into_inner);
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let stored = file.get(start..start + bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         bytes.copy_from_slice(stored);
