@@ -22,7 +22,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate_replicator::own_disk::Readers;
+use quorate_replicator::support::own_disk::Readers;
 use quorate_replicator::{
     Backend, BackendExt as _, Clock, Consistency, ReadError, Replicator, Session, Transport,
 };

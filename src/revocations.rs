@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_replicator::key_file::{REVOKED_CLIENT, REVOKED_IF_CLIENT};
+use quorate_replicator::support::key_file::{REVOKED_CLIENT, REVOKED_IF_CLIENT};
 use quorate_replicator::{OpenError, Transport};
 use quorate_shard::Shards;
 use quorate_shard::access::{Policy, PolicyObserver};

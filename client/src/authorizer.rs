@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::own_disk::Answer;
+use quorate_replicator::support::own_disk::Answer;
 use quorate_replicator::{Backend, ReadError, Session, ShardKey};
 use quorate_services::state::database::Queries;
 use quorate_shard::access::{Caller, Denial, Right};

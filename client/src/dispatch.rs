@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use quorate_replicator::own_disk::Answer;
+use quorate_replicator::support::own_disk::Answer;
 use quorate_replicator::{Backend, Consistency, Decision, GroupId, ProposeError, ShardKey};
 use quorate_services::state::database::Queries;
 use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};

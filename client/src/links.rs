@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::limits::GROUPS_MAX;
-use quorate_replicator::{Backoff, Event, Health, NodeId, Status, Timeline};
+use quorate_replicator::support::Backoff;
+use quorate_replicator::{Event, Health, NodeId, Status, Timeline};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_replicator::own_disk::Answer;
+use quorate_replicator::support::own_disk::Answer;
 use quorate_replicator::{ReadError, ShardKey};
 use quorate_services::state::database::Queries;
 use quorate_shard::kv::{

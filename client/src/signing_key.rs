@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use quorate_certificate::{Genesis, SigningKey};
-use quorate_replicator::key_file;
+use quorate_replicator::support::key_file;
 use quorate_shard::access::PrincipalKey;
 use quorate_transport_quic::{Identity, Subject};
 

@@ -5,9 +5,10 @@ use std::fmt;
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate::ErrorKind;
 use quorate::access::{Denial, DenialKind};
 use quorate::setup::SetupError;
-use quorate::{ErrorKind, frozen_text};
+use quorate_replicator::support::frozen_text;
 
 /// The exit codes. Scripts depend on these numbers; `--help` and docs/cli.md list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,9 +9,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::support::frozen_text;
 use crate::{
     CalendarTime, ClusterId, Consistency, ErrorKind, GroupId, LogTime, NodeId, Position, Timeline,
-    frozen_text, into_error,
+    into_error,
 };
 
 /// What a backup requests from a node.

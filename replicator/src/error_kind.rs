@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use crate::frozen_text::FrozenText;
+use crate::support::frozen_text::FrozenText;
 
 /// What an error means for the caller. Every error of the facade has a `kind()`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -31,123 +31,84 @@
 //! 5. **Bounded.** Every queue has a limit in [`limits`] or in the driver's configuration, and
 //!    reaching the limit produces a typed result.
 
-#[doc(hidden)]
 pub mod application;
-#[doc(hidden)]
-pub mod frozen_text;
-#[doc(hidden)]
-pub mod host_port;
-#[cfg_attr(not(public_api), doc(hidden))]
-pub mod key_file;
 pub mod limits;
-#[doc(hidden)]
-pub mod msgpack;
-#[cfg_attr(not(public_api), doc(hidden))]
-pub mod new_path;
-#[doc(hidden)]
-pub mod own_disk;
+pub mod support;
 
-mod accepted_stream;
 mod admin;
 mod backend;
-mod backoff;
 mod backup;
-mod calendar_time;
-mod call_signature;
 mod capabilities;
 mod clock;
-mod closure_handler;
-mod consistency;
-mod decision;
 mod driver;
 mod error;
 mod error_kind;
-mod event;
-mod frame;
-mod handler;
-mod histogram;
-mod history_id;
+mod frames;
 mod id;
-mod in_flight;
 mod machine;
-mod member;
-mod metrics;
-mod moved;
+mod observe;
 mod pair;
-mod pinned;
-mod planted;
-mod position;
-mod problem;
-mod proof;
 mod replicator;
-mod router;
 mod session;
-mod shard_key;
-mod signing;
 mod stateless;
-mod status;
-mod subscription;
-mod timeline;
+mod subscriptions;
 mod transport;
-mod voting;
 
 pub use bytes::Bytes;
 
-pub use accepted_stream::AcceptedStream;
 pub use admin::Admin;
 pub use backend::{Backend, BackendExt};
-#[doc(hidden)]
-pub use backoff::Backoff;
 pub use backup::{
     BackupCheckpoint, BackupChunk, BackupGroup, BackupHead, BackupOrigin, BackupPart,
     BackupRequest, BackupSource, BackupSourceError,
 };
-pub use calendar_time::CalendarTime;
-pub use call_signature::CallSignature;
 pub use capabilities::{Capabilities, Capability, Tolerance};
 pub use clock::{Clock, LogTime, MonotonicClock};
-pub use consistency::Consistency;
-pub use decision::{Commit, DecidedBatch, Decision, Rejection, Reply};
 pub use driver::{Driver, Env, Registry, RegistryError, Unregistered};
 pub use error::{
     AdminError, CloseError, HandlerError, OpenError, ProposeError, ReadError, Resource,
     RestoreError, SubscribeError,
 };
 pub use error_kind::{Error, ErrorKind};
-pub use event::{Event, EventStream};
-pub use frame::{Frame, FrameId, FrameRole, SessionId};
-pub use handler::{Accepted, Handler};
-pub use histogram::Histogram;
-pub use history_id::HistoryId;
+pub use frames::call_signature::CallSignature;
+pub use frames::consistency::Consistency;
+pub use frames::decision::{Commit, DecidedBatch, Decision, Rejection, Reply};
+pub use frames::frame::{Frame, FrameId, FrameRole, SessionId};
+pub use frames::history_id::HistoryId;
+pub use frames::moved::Moved;
+pub use frames::pinned::Pinned;
+pub use frames::position::{Cursor, Position, Scope};
+pub use frames::proof::Proof;
+pub use frames::router::{Route, Router, routed_barrier};
+pub use frames::shard_key::{NameError, ShardKey};
+pub use frames::signing::Signer;
 pub use id::{ClusterId, GroupId, IdError, NodeId};
-#[doc(hidden)]
-pub use in_flight::InFlight;
 pub use machine::{
     ApplicationHooks, Batch, BatchFrame, CheckpointPairs, CheckpointReader, DatabaseHooks,
     Outcomes, StateMachine,
 };
-pub use member::{Member, MemberChange, MemberRole};
-pub use metrics::{
+pub use observe::event::{Event, EventStream};
+pub use observe::histogram::Histogram;
+pub use observe::member::{Member, MemberChange, MemberRole};
+pub use observe::metrics::{
     BackupMetrics, DamageMetrics, GroupMetrics, LogHolder, Metrics, PeerMetrics, Remedy,
     SpaceMetrics, Stages,
 };
-pub use moved::Moved;
+pub use observe::problem::Problem;
+pub use observe::status::{Durability, GroupStatus, Health, Membership, PeerStatus, Role, Status};
+pub use observe::timeline::{Timeline, TimelineId};
+pub use observe::voting::Voting;
 pub use pair::Pair;
-pub use pinned::Pinned;
-pub use position::{Cursor, Position, Scope};
-pub use problem::Problem;
-pub use proof::Proof;
 pub use replicator::{Replicator, ReplicatorExt};
-pub use router::{Route, Router, routed_barrier};
 pub use session::{Attempt, Proposal, Session, SessionCloseError, SessionError};
-pub use shard_key::{NameError, ShardKey};
-pub use signing::Signer;
 pub use stateless::Stateless;
-pub use status::{Durability, GroupStatus, Health, Membership, PeerStatus, Role, Status};
-pub use subscription::{Subscription, SubscriptionControl, SubscriptionEnd, WaitError};
-pub use timeline::{Timeline, TimelineId};
+pub use subscriptions::accepted_stream::AcceptedStream;
+pub use subscriptions::handler::{Accepted, Handler};
+pub use subscriptions::subscription::{
+    Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
+};
+pub use support::calendar_time::CalendarTime;
 pub use transport::{
     BulkError, BulkId, BulkOffer, BulkSink, BulkSource, Channel, Inbound, PeerState, SendError,
     Transport, TransportExt,
 };
-pub use voting::Voting;

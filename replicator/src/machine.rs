@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::application::Application;
-use crate::own_disk::OwnDisk;
+use crate::support::own_disk::OwnDisk;
 use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timeline, TimelineId};
 
 /// The replicated state of one group on one node. The host owns it, and makes one call at a time.

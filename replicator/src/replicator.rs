@@ -7,8 +7,8 @@ use std::{fmt, io};
 use async_trait::async_trait;
 
 use crate::admin::Unsupported;
-use crate::closure_handler::ClosureHandler;
 use crate::limits::DEFAULT_TIMEOUT;
+use crate::subscriptions::closure_handler::ClosureHandler;
 use crate::{
     Accepted, AcceptedStream, Admin, AdminError, Backend, CloseError, Consistency, Cursor,
     Decision, Handler, HistoryId, MemberChange, Position, Proposal, ReadError, Scope, Session,

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_replicator::new_path::{self, UnusualPath};
+use quorate_replicator::support::new_path::{self, UnusualPath};
 use serde::{Deserialize, Serialize};
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::limits::{FRAME_BYTES_MAX, GROUPS_MAX};
-use quorate_replicator::new_path::{self, UnusualPath};
+use quorate_replicator::support::new_path::{self, UnusualPath};
 
 use super::{Config, ConfigError};
 

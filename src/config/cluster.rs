@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::host_port::{self, AddressError};
+use quorate_replicator::support::host_port::{self, AddressError};
 use serde::{Deserialize, Serialize};
 
 use crate::administrators::Administrators;

@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use quorate_driver_raft::forming::{Introduction, RequestedRole};
-use quorate_replicator::{NodeId, Transport, host_port};
+use quorate_replicator::support::host_port;
+use quorate_replicator::{NodeId, Transport};
 use quorate_transport_quic::tcp::TcpTransport;
 use quorate_transport_quic::{
     ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, QuicTransport, Secret,

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::str::FromStr;
 
-use quorate_replicator::host_port;
+use quorate_replicator::support::host_port;
 
 use crate::setup::error::{NodeListError, SetupError};
 

@@ -60,7 +60,7 @@ quorate_replicator::into_error!(SetupError);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeListError {
     #[error("{0:?} is not a valid address: {1}; write HOST:PORT, as in 10.0.0.1:7410")]
-    Address(String, #[source] quorate_replicator::host_port::AddressError),
+    Address(String, #[source] quorate_replicator::support::host_port::AddressError),
     #[error("cannot choose a port for {0}: {1}; name the port, or an address of this machine")]
     NoFreePort(String, #[source] io::Error),
     #[error("{0} is listed twice, at {1} and at {2}; each node needs an id that was never used")]

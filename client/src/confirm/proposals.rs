@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
-use quorate_replicator::frozen_text::FrozenText;
-use quorate_replicator::{Backoff, Decision, Frame, FrameRole, NodeId, Proof, ProposeError};
+use quorate_replicator::support::Backoff;
+use quorate_replicator::support::frozen_text::FrozenText;
+use quorate_replicator::{Decision, Frame, FrameRole, NodeId, Proof, ProposeError};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
 

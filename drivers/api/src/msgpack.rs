@@ -1,6 +1,6 @@
 //! MessagePack encoding, and decoding of untrusted data from disk or peers.
 
-use quorate_replicator::msgpack;
+use quorate_replicator::support::msgpack;
 use serde::Deserialize;
 
 /// Maximum nesting depth. Our own encodings stay within it.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorate_certificate::{Genesis, Malformed, SigningKey};
 use quorate_driver_api::Founder;
-use quorate_replicator::key_file;
+use quorate_replicator::support::key_file;
 
 use crate::config::QuorumConfig;
 use crate::keys::SignatureCache;

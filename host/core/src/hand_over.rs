@@ -15,9 +15,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_driver_api::{EngineDriver, Inherited, StateHash};
-use quorate_replicator::own_disk::Export;
-use quorate_replicator::planted;
-use quorate_replicator::{LogTime, NodeId, OpenError, Position, Timeline};
+use quorate_replicator::support::own_disk::Export;
+use quorate_replicator::{LogTime, NodeId, OpenError, Position, Timeline, planted};
 use quorate_storage::{Index, Record};
 use thiserror::Error;
 

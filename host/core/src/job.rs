@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_driver_api::BatchDecoder;
 use quorate_replicator::application::ReadGate;
-use quorate_replicator::own_disk::Export;
+use quorate_replicator::support::own_disk::Export;
 use quorate_storage::{Entry, Index};
 
 use crate::checkpoints::compaction::Boundaries;

@@ -22,14 +22,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_driver_api::msgpack;
-use quorate_driver_api::{HistoryHash, ProtocolVersion};
-use quorate_replicator::own_disk::MACHINE_KEY;
-use quorate_replicator::planted;
+use quorate_driver_api::{HistoryHash, ProtocolVersion, msgpack};
+use quorate_replicator::support::own_disk::MACHINE_KEY;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, Commit, Decision, Frame, FrameId, FrameRole, GroupId,
     HistoryId, LogTime, Moved, Outcomes, Position, ProposeError, Reply, RestoreError, StateMachine,
-    Timeline,
+    Timeline, planted,
 };
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};

@@ -15,11 +15,12 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate::NodeId;
 use quorate::access::ROOT;
 use quorate::builtin::shell_word;
 use quorate::setup::files::{CLIENT_FILE, NODE_FILE};
 use quorate::setup::{Address, Cluster};
-use quorate::{Backoff, NodeId};
+use quorate_replicator::support::Backoff;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::signal::unix::SignalKind;

@@ -15,7 +15,8 @@ use super::attempt::{Attempt, Try};
 use super::error::SessionError;
 use super::{Session, deadline_after, redirection, sign, signing_error};
 use crate::limits::{RUN_BYTES_MAX, SESSION_UNSETTLED_MAX};
-use crate::{Backoff, Commit, Decision, GroupId, ProposeError, ShardKey};
+use crate::support::Backoff;
+use crate::{Commit, Decision, GroupId, ProposeError, ShardKey};
 
 /// A chunk is full with this many frames, which one session id can hold, or with this many bytes.
 const CHUNK_FRAMES: usize = SESSION_UNSETTLED_MAX;

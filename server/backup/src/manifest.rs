@@ -113,7 +113,7 @@ impl Manifest {
 }
 
 fn decode_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Option<T> {
-    quorate::msgpack::decode_first(body, DEPTH_MAX).ok()
+    quorate_replicator::support::msgpack::decode_first(body, DEPTH_MAX).ok()
 }
 
 #[cfg(test)]

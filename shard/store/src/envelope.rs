@@ -16,7 +16,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use quorate_replicator::msgpack;
+use quorate_replicator::support::msgpack;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -15,7 +15,7 @@ use quorate::{
 };
 use quorate_conformance::database::{Redb, RedbCommand};
 use quorate_conformance::fake::{FakeReplicator, Script};
-use quorate_replicator::own_disk::Answer;
+use quorate_replicator::support::own_disk::Answer;
 use serde::{Deserialize, Serialize};
 
 use super::{MINUTE, shard};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_conformance::database::{Redb, RedbQuery};
-use quorate_replicator::own_disk::{Directory, Export, OwnDisk, Readers};
+use quorate_replicator::support::own_disk::{Directory, Export, OwnDisk, Readers};
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Frame, LogTime, Outcomes, Pair, RestoreError,
     StateMachine,

@@ -285,7 +285,7 @@ impl StateMachine for CheckedMachine {
         self.machine.access_rules()
     }
 
-    fn own_disk(&mut self) -> Option<&mut dyn quorate_replicator::own_disk::OwnDisk> {
+    fn own_disk(&mut self) -> Option<&mut dyn quorate_replicator::support::own_disk::OwnDisk> {
         self.machine.own_disk()
     }
 

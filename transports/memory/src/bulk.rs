@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::limits::BULK_HEAD_BYTES_MAX;
-use quorate_replicator::{Backoff, BulkError, BulkOffer, BulkSink, BulkSource, NodeId};
+use quorate_replicator::support::Backoff;
+use quorate_replicator::{BulkError, BulkOffer, BulkSink, BulkSource, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::limits::BULK_HEAD_BYTES_MAX;
-use quorate_replicator::{Backoff, BulkError, BulkOffer, BulkSource};
+use quorate_replicator::support::Backoff;
+use quorate_replicator::{BulkError, BulkOffer, BulkSource};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::codec::Kind;
-use crate::explain;
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::node::{Node, TransferGuard};
 use crate::peer::{ConnectionState, Link, Peer};
 use crate::protocol::{ConnectionError, SendStream};
 use crate::status::{Direction, Progress};
-use crate::wire;
+use crate::{explain, wire};
 
 /// The minimum window of unacknowledged bytes. The window bounds both the data lost in an
 /// interruption and the data sent per round trip.

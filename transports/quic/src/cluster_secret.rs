@@ -7,7 +7,8 @@ use std::time::SystemTime;
 
 use aws_lc_rs::hmac;
 use humantime_serde::re::humantime;
-use quorate_replicator::{ClusterId, NodeId, host_port};
+use quorate_replicator::support::host_port;
+use quorate_replicator::{ClusterId, NodeId};
 
 use crate::authority::{Authority, Issued, Validity};
 use crate::{CredentialError, Identity, Secret, Subject, certificate, files, pem};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use quorate_replicator::key_file;
+use quorate_replicator::support::key_file;
 
 use crate::SubjectError;
 

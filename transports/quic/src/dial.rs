@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::Backoff;
+use quorate_replicator::support::Backoff;
 use tokio::time::Instant;
 
 use crate::codec::Kind;

@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::Path;
 
-use quorate_replicator::key_file;
+use quorate_replicator::support::key_file;
 
 use crate::{CredentialError, Secret};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use humantime_serde::re::humantime;
-use quorate_replicator::key_file::{REVOKED_CLIENT, REVOKED_IF_CLIENT};
+use quorate_replicator::support::key_file::{REVOKED_CLIENT, REVOKED_IF_CLIENT};
 
 use crate::{CertificateInfo, Subject};
 

@@ -25,7 +25,8 @@ use std::time::Duration;
 
 use quorate_certificate::{ChangeProposal, Signature};
 use quorate_driver_api::{Admin, Body, Now, Output};
-use quorate_replicator::{AdminError, Backoff, MemberChange, NodeId};
+use quorate_replicator::support::Backoff;
+use quorate_replicator::{AdminError, MemberChange, NodeId};
 
 use self::approvals::Approvals;
 pub(super) use self::list::list;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_driver_api::Output;
-use quorate_replicator::Backoff;
+use quorate_replicator::support::Backoff;
 
 use super::timers;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_driver_api::StateHash;
 use quorate_replicator::application::Review;
-use quorate_replicator::own_disk::Export;
+use quorate_replicator::support::own_disk::Export;
 use quorate_replicator::{CheckpointPairs, Pair};
 use quorate_storage::{CheckpointMeta, CheckpointWrite, Index};
 

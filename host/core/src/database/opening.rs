@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
-use quorate_replicator::own_disk::OwnDisk;
+use quorate_replicator::support::own_disk::OwnDisk;
 use quorate_replicator::{GroupId, OpenError, StateMachine};
 use quorate_storage::{CheckpointMeta, CheckpointStore, CheckpointWrite, DataDir, Hex, Index};
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_replicator::own_disk::{Export, OwnDisk};
+use quorate_replicator::support::own_disk::{Export, OwnDisk};
 use quorate_replicator::{GroupId, Pair, planted};
 use quorate_storage::{Changes, CheckpointError, CheckpointStore, CheckpointWrite, Summary};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_driver_api::Now;
 use quorate_replicator::application::{Digests, Review};
-use quorate_replicator::own_disk::Export;
+use quorate_replicator::support::own_disk::Export;
 use quorate_replicator::{AdminError, NodeId, planted};
 use quorate_storage::Index;
 

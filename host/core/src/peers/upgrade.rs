@@ -25,7 +25,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use quorate_driver_api::{Engine, Now, ProtocolVersion};
-use quorate_replicator::{Backoff, NodeId};
+use quorate_replicator::NodeId;
+use quorate_replicator::support::Backoff;
 
 use crate::engine_loop::EngineLoop;
 use crate::legacy;

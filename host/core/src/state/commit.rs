@@ -1,7 +1,7 @@
 //! The steps of a state whose machine has a [database](crate::database).
 
 use bytes::Bytes;
-use quorate_replicator::own_disk::{Export, OwnDisk};
+use quorate_replicator::support::own_disk::{Export, OwnDisk};
 use quorate_replicator::{GroupId, planted};
 
 use super::{GroupState, SESSION_KEY, StateCheckpoint};

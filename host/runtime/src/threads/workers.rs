@@ -13,8 +13,9 @@ use quorate_host_core::{
     CheckpointJob, Fetch, FetchFor, Fetched, RecoveredCheckpoint, catch_panic, store_export,
     store_position,
 };
-use quorate_replicator::own_disk::Export;
-use quorate_replicator::{Backoff, GroupId};
+use quorate_replicator::GroupId;
+use quorate_replicator::support::Backoff;
+use quorate_replicator::support::own_disk::Export;
 use quorate_storage::{
     CheckpointError, CheckpointStore, CheckpointWrite, Index, LogError, LogReader,
 };

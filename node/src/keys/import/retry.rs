@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::Backoff;
+use quorate_replicator::support::Backoff;
 
 /// How long one attempt may take.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);

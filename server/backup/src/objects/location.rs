@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use percent_encoding::percent_decode_str;
-use quorate_replicator::new_path;
+use quorate_replicator::support::new_path;
 
 const FORMS: &str = "use a path, file:///PATH or s3://BUCKET/PREFIX";
 

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use quorate_replicator::Backoff;
+use quorate_replicator::support::Backoff;
 
 /// Maximum number of attempts per update.
 pub(crate) const ATTEMPTS_MAX: u32 = 24;

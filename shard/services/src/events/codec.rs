@@ -1,6 +1,6 @@
 //! The encodings of typed events and their snapshots.
 
-use quorate_replicator::msgpack;
+use quorate_replicator::support::msgpack;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 

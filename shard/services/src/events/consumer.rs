@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{Consistency, InFlight, ShardKey};
+use quorate_replicator::support::InFlight;
+use quorate_replicator::{Consistency, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
 use quorate_shard::{Refusal, envelope};
 use serde::{Deserialize, Serialize};

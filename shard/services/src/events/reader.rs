@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{Consistency, ErrorKind, InFlight, ReadError, ShardKey, into_error};
+use quorate_replicator::support::InFlight;
+use quorate_replicator::{Consistency, ErrorKind, ReadError, ShardKey, into_error};
 use quorate_shard::kv::{KvError, KvReadError, Sleep, WaitingQuery};
 use tokio::time::Instant;
 

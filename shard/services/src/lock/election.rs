@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Backoff, ErrorKind, InFlight, ShardKey};
+use quorate_replicator::support::{Backoff, InFlight};
+use quorate_replicator::{ErrorKind, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
 use tokio::time::{Instant, sleep};
 

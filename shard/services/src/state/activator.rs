@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_replicator::support::Backoff;
 use quorate_replicator::{
-    BackendExt as _, Backoff, Consistency, Error, ErrorKind, GroupStatus, NodeId, ShardKey,
+    BackendExt as _, Consistency, Error, ErrorKind, GroupStatus, NodeId, ShardKey,
 };
 use quorate_shard::Kv;
 use quorate_shard::state::{TypeStatus, wire};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{Backoff, Error, ErrorKind, ReadError};
+use quorate_replicator::support::Backoff;
+use quorate_replicator::{Error, ErrorKind, ReadError};
 use quorate_shard::kv::{KvReadError, ReadOptions};
 use tokio::time::{Instant, sleep};
 

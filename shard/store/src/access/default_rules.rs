@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_replicator::frozen_text::DEFAULT_RULES;
+use quorate_replicator::support::frozen_text::DEFAULT_RULES;
 
 use super::policy::Policy;
 use super::policy_error::PolicyError;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_replicator::ShardKey;
-use quorate_replicator::key_file::REVOKED_CLIENT;
+use quorate_replicator::support::key_file::REVOKED_CLIENT;
 
 use super::limit::{Limit, StoredLimit};
 use super::pattern::Pattern;

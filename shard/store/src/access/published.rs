@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_replicator::GroupId;
-use quorate_replicator::key_file::REVOKED_CLIENT;
+use quorate_replicator::support::key_file::REVOKED_CLIENT;
 
 use super::default_rules::DefaultRules;
 use super::policy::Policy;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use quorate_replicator::LogTime;
-use quorate_replicator::frozen_text::RETRY_IN;
+use quorate_replicator::support::frozen_text::RETRY_IN;
 use serde::{Deserialize, Serialize};
 
 use super::limit::Limit;

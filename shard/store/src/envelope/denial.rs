@@ -6,7 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use quorate_replicator::frozen_text::{self, FrozenText, LOCKOUT};
+use quorate_replicator::support::frozen_text::{self, FrozenText, LOCKOUT};
 use quorate_replicator::{ErrorKind, into_error};
 
 /// Why the access policy refused a request. The request changed nothing.

@@ -10,7 +10,7 @@
 //! That keeps the history equal to that of releases without guards.
 
 use quorate_replicator::application::Application;
-use quorate_replicator::frozen_text::NOT_ACTIVE;
+use quorate_replicator::support::frozen_text::NOT_ACTIVE;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, Outcomes, RestoreError,
     StateMachine,

@@ -4,7 +4,7 @@
 //! they may differ between versions of the program.
 
 use quorate_replicator::ShardKey;
-use quorate_replicator::frozen_text::NOT_ACTIVE;
+use quorate_replicator::support::frozen_text::NOT_ACTIVE;
 
 use super::catalog::{Definition, GroupTypes};
 use super::fields::{Fields, TRIALS_MAX, Without, is_blank, places};

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_replicator::frozen_text::NOT_ACTIVE;
+use quorate_replicator::support::frozen_text::NOT_ACTIVE;
 use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
 

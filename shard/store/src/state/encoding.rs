@@ -21,7 +21,7 @@ mod trials;
 pub(super) mod unstable;
 pub(super) mod writer;
 
-use quorate_replicator::msgpack;
+use quorate_replicator::support::msgpack;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_replicator::frozen_text::LACKS_FIELD;
+use quorate_replicator::support::frozen_text::LACKS_FIELD;
 
 use super::checkpoint::TypesState;
 use super::encoding::Encoding;

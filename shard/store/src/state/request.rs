@@ -3,7 +3,7 @@
 //! If a node refuses one of the fields, the caller leaves it out, but only if the request then
 //! means the same.
 
-use quorate_replicator::frozen_text::{FrozenText, LACKS_FIELD};
+use quorate_replicator::support::frozen_text::{FrozenText, LACKS_FIELD};
 use quorate_replicator::{Error, ErrorKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use quorate_replicator::frozen_text::FrozenText;
+use quorate_replicator::support::frozen_text::FrozenText;
 use quorate_replicator::{Error, ErrorKind, NodeId};
 use serde::Serialize;
 use serde_bytes::{ByteBuf, Bytes as ByteString};

@@ -115,7 +115,7 @@ impl StateMachine for Recorded {
         None
     }
 
-    fn own_disk(&mut self) -> Option<&mut dyn quorate_replicator::own_disk::OwnDisk> {
+    fn own_disk(&mut self) -> Option<&mut dyn quorate_replicator::support::own_disk::OwnDisk> {
         None
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_replicator::own_disk::{Answer, Readers};
+use quorate_replicator::support::own_disk::{Answer, Readers};
 use quorate_replicator::{Backend, Consistency, Error, GroupId, ReadError, ShardKey};
 use quorate_services::state::State;
 use quorate_services::state::database::{Handle, Link, Queries};

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quorate_driver_api::Output;
-use quorate_replicator::{Backoff, NodeId};
+use quorate_replicator::NodeId;
+use quorate_replicator::support::Backoff;
 
 use super::peers::Peers;
 use crate::engine::send;

@@ -3,10 +3,9 @@
 use std::collections::VecDeque;
 use std::hint::black_box;
 
-use quorate_replicator::frozen_text::{FORGOTTEN, FrozenText};
 use quorate_replicator::limits::{REFUSAL_BYTES_MAX, REPLY_KEPT_BYTES_MAX};
-use quorate_replicator::planted;
-use quorate_replicator::{Frame, GroupId, LogTime, Position, Rejection, Resource};
+use quorate_replicator::support::frozen_text::{FORGOTTEN, FrozenText};
+use quorate_replicator::{Frame, GroupId, LogTime, Position, Rejection, Resource, planted};
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 

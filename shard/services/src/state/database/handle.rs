@@ -5,8 +5,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::frozen_text::FrozenText;
-use quorate_replicator::own_disk::Answer;
+use quorate_replicator::support::frozen_text::FrozenText;
+use quorate_replicator::support::own_disk::Answer;
 use quorate_replicator::{
     Attempt, Bytes, Consistency, Cursor, Error, ErrorKind, ProposeError, Rejection, Scope,
     SessionError, ShardKey,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_replicator::application::{Application, Culprit, Step};
-use quorate_replicator::own_disk::{Directory, Export, OwnDisk, Readers};
+use quorate_replicator::support::own_disk::{Directory, Export, OwnDisk, Readers};
 use quorate_replicator::{
     Batch, BatchFrame, Bytes, CheckpointPairs, CheckpointReader, Frame, GroupId, Outcomes, Pair,
     Position, RestoreError, ShardKey, StateMachine,

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use quorate_replicator::frozen_text::TOO_SLOW;
-use quorate_replicator::own_disk::{Answer, Readers};
+use quorate_replicator::support::frozen_text::TOO_SLOW;
+use quorate_replicator::support::own_disk::{Answer, Readers};
 use quorate_replicator::{Backend, Bytes, ReadError, ShardKey};
 use quorate_shard::kv::ReadOptions;
 use tokio::sync::Semaphore;

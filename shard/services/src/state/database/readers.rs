@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use quorate_replicator::own_disk::{Answer, Readers};
+use quorate_replicator::support::own_disk::{Answer, Readers};
 use quorate_replicator::{GroupId, Position};
 use quorate_shard::state::wire::Encoding;
 use quorate_shard::{Shards, envelope};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_replicator::own_disk::MACHINE_KEY;
+use quorate_replicator::support::own_disk::MACHINE_KEY;
 use quorate_replicator::{Bytes, CheckpointReader, Pair, RestoreError};
 use quorate_shard::Guards;
 

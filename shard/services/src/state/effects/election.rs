@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_replicator::{Backoff, Consistency, Error, ErrorKind, GroupId, Position, ShardKey};
+use quorate_replicator::support::Backoff;
+use quorate_replicator::{Consistency, Error, ErrorKind, GroupId, Position, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::wire;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{BackendExt as _, Backoff, Error, ErrorKind, ShardKey};
+use quorate_replicator::support::Backoff;
+use quorate_replicator::{BackendExt as _, Error, ErrorKind, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::wire;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::frozen_text::FrozenText;
+use crate::support::frozen_text::FrozenText;
 use crate::{Error, ErrorKind, Position, Proof, into_error};
 
 /// The outcome of a proposed frame.

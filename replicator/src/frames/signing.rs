@@ -8,8 +8,7 @@
 //! 1. A run is decided whole and in order, or not at all. Its signature is valid for nothing else.
 //! 2. The session id is derived from the signing key, so only the key's owner can use the session.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use bytes::Bytes;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::frozen_text::{FrozenText, MOVED};
+use crate::support::frozen_text::{FrozenText, MOVED};
 use crate::{GroupId, Rejection};
 
 /// A group has rejected a frame, because its namespace is in another group or on the way there.

@@ -1,0 +1,15 @@
+//! Helpers that the crates of quorate share. They are no part of the contract.
+
+mod backoff;
+pub(crate) mod calendar_time;
+pub mod frozen_text;
+pub mod host_port;
+mod in_flight;
+pub mod key_file;
+pub mod msgpack;
+pub mod new_path;
+pub mod own_disk;
+mod planted;
+
+pub use backoff::Backoff;
+pub use in_flight::InFlight;
