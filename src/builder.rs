@@ -69,7 +69,7 @@ impl NodeBuilder {
 
     /// Uses the drivers in `registry` instead of those of [`builtin`].
     ///
-    /// This also accepts a [`Driver`](crate::Driver) with its own threads and storage. For an
+    /// This also accepts a [`Driver`](crate::plugin::Driver) with its own threads and storage. For an
     /// engine, prefer [`drivers`](Self::drivers), which applies the common settings.
     #[must_use]
     pub fn registry(mut self, registry: Registry) -> Self {
@@ -123,7 +123,7 @@ impl NodeBuilder {
     /// Makes opening return without a quorum, so that the program can serve its diagnostics.
     ///
     /// Until the node is [ready](Node::ready), its status says what it waits for, calls wait or
-    /// time out, and local reads may see an old state. A node with a [secret](crate::ClusterConfig)
+    /// time out, and local reads may see an old state. A node with a [secret](crate::config::ClusterConfig)
     /// and no data still waits until it has found its cluster.
     ///
     /// ```
@@ -384,7 +384,7 @@ impl NodeBuilder {
             if let Some(network) = transport.as_ref().and_then(crate::network::transport) {
                 tasks.spawn(Arc::clone(&revocations).follow(network.identities()));
                 let network = Arc::downgrade(&network);
-                let report = reports.of(crate::ProblemKind::CertificateReloadFailed);
+                let report = reports.of(crate::problem_kind::ProblemKind::CertificateReloadFailed);
                 let reload = move || {
                     network.upgrade().map_or(Ok(()), |it| crate::network::reload(&it, &report))
                 };

@@ -7,28 +7,22 @@ pub use quorate_host::{
     MomentFilter, Rehearsal, RehearsalReport, ReplayedFrame, ReplayedOutcome, RestoreInput,
     RestoreReport, SwitchError, SwitchOptions, VerifyReport, data_dir_info,
 };
-#[cfg(feature = "hosted")]
-#[doc(hidden)]
-pub use quorate_host::{Notes, repair, shell_word, undo_repair};
-#[cfg(feature = "hosted")]
-#[doc(hidden)]
-pub use quorate_host_core::{Obstacle, Skip};
 
-#[doc(hidden)]
 pub use crate::revocations::store_revocations;
 
 #[cfg(feature = "quic")]
 use crate::ConfigError;
+use crate::Drivers;
 #[cfg(feature = "hosted")]
 pub use crate::drivers::SwitchReport;
 #[cfg(feature = "quic")]
 use crate::network;
 pub use crate::services::{offline_shards, shards};
+use crate::transports::Transports;
 #[cfg(feature = "quorum")]
 use crate::validator::ValidatorDriver;
 #[cfg(any(feature = "quic", all(feature = "quorum", feature = "audit")))]
 use crate::{Config, NodeError};
-use crate::{Drivers, Transports};
 
 /// Returns the drivers of this build, with hints on how to enable the others.
 pub fn drivers() -> Drivers {
@@ -103,7 +97,6 @@ pub fn network(config: &Config) -> Result<crate::NetworkConfig, ConfigError> {
 ///
 /// The transport's table or the secret is invalid.
 #[cfg(feature = "quic")]
-#[doc(hidden)]
 pub fn own_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
     #[cfg(feature = "raft")]
     if config.cluster.has_secret() {
@@ -115,7 +108,6 @@ pub fn own_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
 
 /// Returns a TLS identity for a node with a secret that still looks for its cluster.
 #[cfg(feature = "quic")]
-#[doc(hidden)]
 pub fn nameless_identity(config: &Config) -> Result<crate::tls::Identity, NodeError> {
     #[cfg(feature = "raft")]
     return crate::forming::Settings::of(config)?.nameless_identity();

@@ -26,7 +26,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use quorate_replicator::Durability;
+#[cfg(feature = "quic")]
+pub use quorate_client::{ClientTransport, read_signing_key};
+pub use quorate_replicator::Durability;
 use serde::{Deserialize, Serialize};
 use toml::Value;
 

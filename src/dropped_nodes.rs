@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::Durability;
 
-use crate::{Config, NodeConfig};
+use crate::Config;
+use crate::config::NodeConfig;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -1,8 +1,13 @@
-//! The errors of a node.
+//! The errors of single calls. Each converts into [`Error`](crate::Error), which has a kind.
 
 use std::time::Duration;
 
-use quorate_replicator::{ErrorKind, OpenError, ReadError, into_error};
+#[cfg(feature = "quic")]
+pub use quorate_client::ClientError;
+pub use quorate_replicator::{
+    AdminError, IdError, NameError, ProposeError, ReadError, Resource, SessionCloseError, WaitError,
+};
+use quorate_replicator::{ErrorKind, OpenError, into_error};
 
 use crate::ConfigError;
 

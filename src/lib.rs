@@ -51,120 +51,49 @@
 //! | `watch` (default), `audit`, `ndjson`, `testing` | the module of that name |
 //! | `json` | the JSON codec for typed events |
 //!
-//! # Names for applications
+//! # Modules
 //!
 //! | to | use |
 //! |---|---|
-//! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`Stateless`], [`CloseReport`],
-//! [`builtin`] |
-//! | found a cluster, and connect to it | [`found_cluster`], [`FoundedCluster`], [`Client`],
-//! [`ClientConfig`], [`ClientTransport`], [`read_signing_key`], [`tls`] |
-//! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`],
-//! [`etcd`], [`access`], [`moves`], [`ndjson`] |
-//! | propose | [`Replicator`], [`ReplicatorExt`], [`Proposal`], [`Session`], [`Attempt`],
-//! [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
-//! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`],
-//! [`Position`], [`LogTime`] |
-//! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`],
-//! [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`], [`HistoryId`]
-//! |
-//! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`],
-//! [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`NetworkConfig`] |
-//! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ClusterConfig`],
-//! [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`],
-//! [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`],
-//! [`HttpTls`], [`EtcdConfig`] |
-//! | manage members | [`Admin`], [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`],
-//! [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
-//! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`NetworkStatus`], [`Health`],
-//! [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`],
-//! [`EventStream`] |
-//! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`],
-//! [`DamageMetrics`], [`Remedy`], [`SpaceMetrics`], [`LogHolder`], [`Stages`], [`Histogram`],
-//! [`Measurement`] |
-//! | verify decisions | [`Proof`], [`DecidedBatch`], [`audit`], [`certificate`] |
-//! | test | [`testing`], [`Clock`], [`MonotonicClock`] |
-//! | handle any error | [`Error`], [`ErrorKind`] |
-//! | handle one error | [`NodeError`], [`ConfigError`], [`OpenError`], [`CloseError`],
-//! [`ClientError`], [`ProposeError`], [`SessionError`], [`SessionCloseError`], [`ReadError`],
-//! [`SubscribeError`], [`HandlerError`], [`WaitError`], [`AdminError`], [`NameError`], [`IdError`],
-//! [`Resource`] |
-//!
-//! # Names for driver authors
-//!
-//! Applications need none of these. A new protocol usually implements `Engine` of the crate
-//! `quorate-driver-api`, and gets the log, sessions and snapshots from the host.
-//! `docs/extending.md` explains each extension point.
-//!
-//! | to write | use |
-//! |---|---|
-//! | a driver with an engine | [`Drivers`], [`Capabilities`], [`Capability`], [`Tolerance`],
-//! [`Membership`], [`DriverSettings`] |
-//! | a driver with its own storage | [`Driver`], [`plugin`] with [`Backend`]
-//! and [`BackendExt`], [`Env`], [`Registry`],
-//! [`RegistryError`], [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
-//! | a transport | [`Transport`], [`TransportExt`], [`Transports`], [`TransportKind`],
-//! [`TransportSettings`], [`Channel`], [`Inbound`], [`PeerState`], [`SendError`] |
-//! | its snapshot transfers | [`BulkOffer`], [`BulkId`], [`BulkSource`], [`BulkSink`],
-//! [`BulkError`] |
-//! | a state machine | [`StateMachine`], [`Batch`], [`BatchFrame`], [`Outcomes`], [`Pair`],
-//! [`CheckpointPairs`], [`CheckpointReader`], [`RestoreError`], [`ApplicationHooks`],
-//! [`DatabaseHooks`] |
-//! | a service or a server | [`shard`], [`Shards`], [`Authorizer`] |
-//!
-//! # Internal names
-//!
-//! These are public because the crates of quorate share them. Use the service in the first column.
-//!
-//! | behind | names |
-//! |---|---|
-//! | the crate `quorate-backup` | [`BackupSource`], [`BackupSourceError`], [`BackupRequest`],
-//! [`BackupHead`], [`BackupGroup`], [`BackupOrigin`], [`BackupCheckpoint`], [`BackupChunk`],
-//! [`BackupPart`], [`CalendarTime`] |
-//! | [`moves`] | [`Router`], [`Route`], [`routed_barrier`] |
-//! | [`Session`] | [`Signer`], [`CallSignature`] |
+//! | use the services | [`state`], [`database`], [`kv`], [`lock`], [`events`], `watch` |
+//! | administer namespaces | [`access`], [`moves`] |
+//! | configure a node | [`config`], [`builtin`], `tls` |
+//! | observe a node | [`status`] |
+//! | handle one error, or look into a frame | [`error`], [`frame`] |
+//! | verify decisions | `audit`, `certificate` |
+//! | add a driver, a transport or a service | [`plugin`], [`shard`] |
 //!
 // Without its feature, a name links to the table of features.
-#![cfg_attr(
-    not(feature = "quic"),
-    doc = "[`Authorizer`]: #cargo-features\n[`Client`]: #cargo-features",
-    doc = "[`ClientConfig`]: #cargo-features\n[`ClientError`]: #cargo-features",
-    doc = "[`ClientTransport`]: #cargo-features",
-    doc = "[`found_cluster`]: #cargo-features\n[`FoundedCluster`]: #cargo-features",
-    doc = "[`NetworkConfig`]: #cargo-features\n[`NetworkStatus`]: #cargo-features",
-    doc = "[`read_signing_key`]: #cargo-features\n[`tls`]: #cargo-features"
-)]
-#![cfg_attr(
-    not(feature = "audit"),
-    doc = "[`audit`]: #cargo-features\n[`certificate`]: #cargo-features"
-)]
-#![cfg_attr(not(feature = "local"), doc = "[`LocalConfig`]: #cargo-features")]
-#![cfg_attr(not(feature = "ndjson"), doc = "[`ndjson`]: #cargo-features")]
-#![cfg_attr(not(feature = "quorum"), doc = "[`QuorumConfig`]: #cargo-features")]
-#![cfg_attr(not(feature = "raft"), doc = "[`RaftConfig`]: #cargo-features")]
-#![cfg_attr(not(feature = "testing"), doc = "[`testing`]: #cargo-features")]
-#![cfg_attr(not(feature = "watch"), doc = "[`watch`]: #cargo-features")]
+#![cfg_attr(not(feature = "quic"), doc = "[`found_cluster`]: #cargo-features")]
 
 #[cfg(feature = "audit")]
 pub mod audit;
 pub mod builtin;
+#[cfg(feature = "audit")]
+pub mod certificate;
+pub mod config;
+pub mod error;
+pub mod frame;
 #[cfg(feature = "ndjson")]
 pub mod ndjson;
+pub mod plugin;
 #[cfg(feature = "quic")]
 pub mod setup;
+pub mod shard;
 pub mod state;
+pub mod status;
 #[cfg(feature = "testing")]
 pub mod testing;
+#[cfg(feature = "quic")]
+pub mod tls;
 
 mod administrators;
 mod builder;
 mod close;
 mod cold;
-mod config;
 mod disk_shortage;
 mod drivers;
 mod dropped_nodes;
-mod error;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod forming;
 #[cfg(all(feature = "hosted", feature = "quic"))]
@@ -194,76 +123,39 @@ mod unstarted;
 #[cfg(feature = "quorum")]
 mod validator;
 
-/// The layer below [`Replicator`], which a driver with its own storage implements.
-pub mod plugin {
-    pub use quorate_replicator::{Backend, BackendExt};
-}
-
-/// TLS certificates for nodes and clients, and the authority that issues them.
-#[cfg(feature = "quic")]
-pub mod tls {
-    pub use quorate_transport_quic::{
-        Authority, CertificateInfo, ClusterSecret, CredentialError, Expiry, Identity, Issued,
-        Secret, Subject, SubjectError, Validity,
-    };
-    #[doc(hidden)]
-    pub use quorate_transport_quic::{
-        ForeignAuthorities, Refusals, Renewals, client_revocation, sha256_hex,
-    };
-}
-
 pub use builder::NodeBuilder;
-pub use close::CloseReport;
-pub use config::{
-    BackupConfig, CheckpointConfig, ClusterConfig, ClusterRole, ColdConfig, Config, ConfigBuilder,
-    ConfigError, DriverConfig, DriverSettings, EtcdConfig, Explained, HttpConfig, HttpTls,
-    LimitsConfig, LogConfig, NodeConfig, Origin, RetainConfig, ShardConfig, SnapshotConfig,
-    TransportConfig, TransportSettings,
-};
+pub use config::{Config, ConfigError, HttpTls, Origin};
 pub use drivers::Drivers;
 pub use error::NodeError;
 #[cfg(all(feature = "hosted", feature = "quic"))]
 pub use found_cluster::{FoundedCluster, found_cluster};
-pub use leadership::{Leadership, LeadershipWatch};
-pub use measurement::Measurement;
 pub use node::{Namespaces, Node};
-#[expect(hidden_glob_reexports, unused_imports, reason = "they are public only in `plugin`")]
-use plugin::{Backend, BackendExt};
-pub use problem_kind::ProblemKind;
-/// Signing keys, vote certificates, and their verification.
-#[cfg(feature = "audit")]
-#[doc(inline)]
-pub use quorate_certificate as certificate;
 #[cfg(feature = "quic")]
-pub use quorate_client::{
-    Authorizer, Client, ClientConfig, ClientError, ClientTransport, read_signing_key,
-};
-#[cfg(feature = "quic")]
-#[doc(hidden)]
-pub use quorate_client::{LifeCycle, Stage, account};
+pub use quorate_client::{Client, ClientConfig};
 #[cfg(feature = "local")]
 pub use quorate_driver_local::LocalConfig;
 #[cfg(feature = "quorum")]
 pub use quorate_driver_quorum::QuorumConfig;
 #[cfg(feature = "raft")]
 pub use quorate_driver_raft::RaftConfig;
-pub use quorate_replicator::*;
-#[doc(inline)]
-pub use quorate_services::etcd;
-#[doc(inline)]
-pub use quorate_services::events;
-#[doc(inline)]
-pub use quorate_services::lock;
-#[doc(inline)]
-pub use quorate_services::state::database;
+pub use quorate_replicator::{
+    Accepted, Admin, Attempt, Batch, BatchFrame, Bytes, CheckpointPairs, CheckpointReader,
+    CloseError, ClusterId, Commit, Consistency, Cursor, Decision, Error, ErrorKind, Event, Frame,
+    FrameId, GroupId, Handler, HandlerError, Health, HistoryId, LogTime, MemberChange, Metrics,
+    NodeId, OpenError, Outcomes, Pair, Position, Proposal, Rejection, Replicator, ReplicatorExt,
+    Reply, RestoreError, Scope, Session, SessionError, ShardKey, StateMachine, Stateless, Status,
+    SubscribeError, Subscription, SubscriptionEnd, limits,
+};
 #[cfg(feature = "watch")]
 #[doc(inline)]
 pub use quorate_services::watch;
 #[doc(inline)]
-pub use quorate_shard::{self as shard, Kv, Shards, access, kv, moves};
+pub use quorate_services::{events, lock, state::database};
+#[doc(inline)]
+pub use quorate_shard::{Kv, Shards, access, kv, moves};
 #[cfg(feature = "quic")]
-pub use quorate_transport_quic::{NetworkConfig, NetworkStatus};
-pub use transports::{TransportKind, Transports};
+pub use quorate_transport_quic::NetworkConfig;
+pub use transports::TransportKind;
 
 /// Makes the Rust examples of the README doctests.
 #[cfg(doctest)]

@@ -19,11 +19,13 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use self::stages::End;
 use self::stages::{Event, Observation, Stages};
+use crate::config::ClusterRole;
 use crate::network::Network;
+use crate::problem_kind::ProblemKind;
 use crate::problems::Reports;
 use crate::start_file::{self, BoundFile};
 use crate::tasks::Tasks;
-use crate::{ClusterRole, Config, Error, ProblemKind};
+use crate::{Config, Error};
 
 /// How often a node looks at its status until it is ready, and afterwards.
 const INTERVALS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];

@@ -89,7 +89,7 @@ pub(crate) fn settings(config: &Config) -> Result<NetworkConfig, ConfigError> {
 pub(crate) fn founder(config: &Config) -> Option<quorate_driver_api::Founder> {
     let needs_permit = config.driver.kind == "raft"
         && matches!(&*config.transport.kind, "quic" | "tcp")
-        && config.node.durability == crate::Durability::Disk
+        && config.node.durability == quorate_replicator::Durability::Disk
         && !config.cluster.has_secret();
     // The transport reports an invalid table.
     let settings = needs_permit.then(|| settings(config).ok())??;

@@ -28,18 +28,17 @@ use quorate_replicator::{
 };
 use quorate_services::events::EventStore;
 use quorate_services::lock::Locks;
-use quorate_services::state::Activator;
-use quorate_services::state::database::{self, LocalQueries};
+use quorate_services::state::{Activator, LocalQueries};
 use quorate_shard::access::Caller;
 use quorate_shard::state::TypeStatus;
-use quorate_shard::{Kv, Shards};
+use quorate_shard::{Kv, Shards, ShardsInternals as _};
 
 use self::shared::{Shared, is_alone};
-#[cfg(feature = "quic")]
-use crate::Measurement;
 use crate::NodeError;
 use crate::cold::Cooler;
 use crate::dropped_nodes::Directory;
+#[cfg(feature = "quic")]
+use crate::measurement::Measurement;
 use crate::problem_kind::ProblemKind;
 use crate::problems::{Problems, Reports};
 use crate::revocations::Revocations;
@@ -127,7 +126,7 @@ impl Node<()> {
         let kv = guards.as_ref().map(|guards| new_kv(&backend, guards)).transpose()?;
         if let Some(((readers, guards), kv)) = readers.zip(guards.as_ref()).zip(kv.clone()) {
             let queries = Arc::new(LocalQueries::new(Arc::clone(&backend), readers));
-            database = Some(Arc::new(database::Link { kv, queries }));
+            database = Some(Arc::new(quorate_services::state::Link { kv, queries }));
             let (kv, report) = (new_kv(&backend, guards)?, reports.of(ProblemKind::TypeNotActive));
             activator = Some(Activator::start(kv, report));
         } else if let Some(store) = guards.as_ref().filter(|it| !it.types().is_empty()) {
@@ -276,7 +275,7 @@ pub(crate) async fn wait_for_replay(
 #[cfg(feature = "quic")]
 fn measure_accounts(shards: Shards) -> impl Fn() -> Vec<Measurement> {
     move || {
-        let accounts = shards.accountant::<crate::account::Accounts>();
+        let accounts = shards.accountant::<quorate_client::account::Accounts>();
         let mut all = vec![
             Measurement::counter(
                 "quorate_account_waits",

@@ -5,7 +5,8 @@ use quorate_replicator::{NodeId, Registry};
 use crate::drivers::check_driver_names;
 #[cfg(feature = "quic")]
 use crate::network;
-use crate::{Config, ConfigError, Drivers, NodeError, Transports};
+use crate::transports::Transports;
+use crate::{Config, ConfigError, Drivers, NodeError};
 
 /// Checks the common settings, and that the program knows every driver and transport they name.
 pub(crate) fn check_names(

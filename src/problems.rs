@@ -15,7 +15,7 @@ use std::time::SystemTime;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::limits::SESSIONS_MAX;
 use quorate_replicator::{Backend, BackupMetrics, Metrics, Problem, Status, Transport, Voting};
-use quorate_shard::{Shards, StateLimit};
+use quorate_shard::{Shards, ShardsInternals as _, StateLimit};
 
 use crate::administrators::Administrators;
 use crate::measurement::Sources;
@@ -229,7 +229,7 @@ fn state(limits: &[StateLimit]) -> Found {
 
 #[cfg(feature = "quic")]
 fn stalled_clients(shards: &Shards) -> Found {
-    let accounts = shards.accountant::<crate::account::Accounts>();
+    let accounts = shards.accountant::<quorate_client::account::Accounts>();
     Some((ProblemKind::ClientsStalled, accounts.recent_eviction()?))
 }
 

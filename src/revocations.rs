@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use quorate_replicator::support::key_file::{REVOKED_CLIENT, REVOKED_IF_CLIENT};
 use quorate_replicator::{OpenError, Transport};
-use quorate_shard::Shards;
-use quorate_shard::access::{Policy, PolicyObserver};
+use quorate_shard::access::Policy;
+use quorate_shard::{PolicyObserver, Shards, ShardsInternals as _};
 use tokio::sync::watch;
 
+use crate::Config;
+use crate::problem_kind::ProblemKind;
 use crate::problems::Reports;
 use crate::start_file::{self, StartFile};
-use crate::{Config, ProblemKind};
 
 const FILE: &str = "REVOKED";
 

@@ -31,10 +31,10 @@
 //! # }
 //! ```
 
-#[doc(hidden)]
-pub use quorate_services::state::{Activator, Untyped};
 pub use quorate_services::state::{
     AppliedCommand, Commands, Effect, EffectHandler, State, States, Types, WithCommand,
 };
 pub use quorate_shard::IdempotencyKey;
-pub use quorate_shard::state::*;
+pub use quorate_shard::state::{
+    Context, EmitError, Emits, Entry, Iter, Map, Migration, Queries, Query, Replicated, TypeStatus,
+};

@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::{Clock, Problem};
 
 use crate::Config;
-use crate::ProblemKind::ServiceNotRunning;
+use crate::problem_kind::ProblemKind::ServiceNotRunning;
 
 /// How long a program has to start its services after the node has opened.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_replicator::support::own_disk::Answer;
 use quorate_replicator::{Backend, ReadError, Session, ShardKey};
-use quorate_services::state::database::Queries;
+use quorate_services::state::Queries;
 use quorate_shard::access::{Caller, Denial, Right};
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::{Kv, Shards};

@@ -185,7 +185,10 @@ impl Client {
             let session = Session::new(Arc::clone(&remote) as _).map_err(ClientError::Random)?;
             let kv =
                 Kv::with_reads(Arc::new(session), Arc::clone(&remote) as _).known_as(&principal);
-            database = Some(Arc::new(database::Link { kv, queries: Arc::clone(&remote) as _ }));
+            database = Some(Arc::new(quorate_services::state::Link {
+                kv,
+                queries: Arc::clone(&remote) as _,
+            }));
         }
         let session = Session::new(Arc::clone(&remote) as _).map_err(ClientError::Random)?;
         let shared = Arc::new(Shared { remote, session, locks, database });

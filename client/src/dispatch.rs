@@ -14,8 +14,9 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::support::own_disk::Answer;
 use quorate_replicator::{Backend, Consistency, Decision, GroupId, ProposeError, ShardKey};
-use quorate_services::state::database::Queries;
-use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};
+use quorate_services::state::Queries;
+use quorate_shard::answer_query;
+use quorate_shard::kv::{ReadOptions, Reads as _};
 use quorate_transport_quic::{LaneReceiver, LaneSender};
 use tokio::task::coop::has_budget_remaining;
 

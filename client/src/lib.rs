@@ -26,7 +26,6 @@
 //! 6. **Access rules.** The service reaches its node only through the [`Authorizer`] of the name in
 //!    the client's TLS certificate. A low-level state machine has no access rules.
 
-#[doc(hidden)]
 pub mod account;
 mod authorizer;
 mod backup;
@@ -39,7 +38,6 @@ mod decoder;
 mod dispatch;
 mod error;
 mod feed;
-#[doc(hidden)]
 pub mod fuzzing;
 mod heights;
 mod history_id;
@@ -70,7 +68,6 @@ pub use authorizer::Authorizer;
 pub use client::Client;
 pub use config::ClientConfig;
 pub use error::ClientError;
-#[doc(hidden)]
 pub use life_cycle::{LifeCycle, Stage};
 pub use problem_source::ProblemSource;
 pub use service::Service;

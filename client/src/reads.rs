@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::support::own_disk::Answer;
 use quorate_replicator::{ReadError, ShardKey};
-use quorate_services::state::database::Queries;
+use quorate_services::state::Queries;
 use quorate_shard::kv::{
     Changes, Got, KvReadError, LongPoll, NamespacePage, OrgPage, OrgReadOptions, Page, ReadOptions,
     Reads, Scan, WaitingQuery,

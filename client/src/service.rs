@@ -12,10 +12,10 @@ use quorate_replicator::{
     Accepted, AdminError, Backend, BackupSourceError, Consistency, Cursor, GroupId, Handler,
     HandlerError, Health, NodeId, ReadError, Scope, Status,
 };
-use quorate_services::state::database::Queries;
-use quorate_shard::Shards;
+use quorate_services::state::Queries;
 use quorate_shard::access::DefaultRules;
 use quorate_shard::kv::KvReadError;
+use quorate_shard::{Shards, ShardsInternals as _};
 use quorate_transport_quic::protocol::Protocol;
 use quorate_transport_quic::{
     ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender, NetworkTransport,
@@ -129,7 +129,6 @@ impl Service {
     }
 
     /// Answers the queries of a database.
-    #[doc(hidden)]
     #[must_use]
     pub fn queries(mut self, queries: Option<Arc<dyn Queries>>) -> Self {
         self.queries = queries;
@@ -137,7 +136,6 @@ impl Service {
     }
 
     /// Tells clients the addresses at which `network` reaches the members.
-    #[doc(hidden)]
     #[must_use]
     pub fn addresses(mut self, network: &Arc<NetworkTransport<dyn Protocol>>) -> Self {
         self.network = Some(Arc::downgrade(network));
@@ -145,7 +143,6 @@ impl Service {
     }
 
     /// Serves only what the node's stage permits.
-    #[doc(hidden)]
     #[must_use]
     pub fn life_cycle(mut self, life: LifeCycle) -> Self {
         self.life = life;

@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{ArgMatches, FromArgMatches, Subcommand};
+use quorate::plugin::Transports;
 use quorate::shard::ShardsBuilder;
 use quorate::state::{EffectHandler, Emits, Replicated};
-use quorate::{Config, Drivers, Namespaces, Node, StateMachine, Transports};
+use quorate::{Config, Drivers, Namespaces, Node, StateMachine};
 
 use crate::cli::{Cli, Global};
 use crate::effect_threads::OnOwnThreads;

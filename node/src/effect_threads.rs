@@ -6,8 +6,8 @@ use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 
-use quorate::shard::state::wire::Request;
 use quorate::state::{Effect, EffectHandler};
+use quorate_shard::state::wire::Request;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 

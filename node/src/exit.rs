@@ -152,11 +152,11 @@ pub(crate) fn is_forbidden(message: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate::error::{AdminError, ProposeError, ReadError};
     use quorate::kv::{KvError, KvReadError};
     use quorate::moves::MoveError;
-    use quorate::{
-        AdminError, BackupSourceError, ProposeError, ReadError, Rejection, SessionError,
-    };
+    use quorate::plugin::BackupSourceError;
+    use quorate::{Rejection, SessionError};
 
     use super::*;
 

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+use quorate::config::Durability;
 use quorate::shard::ShardsBuilder;
-use quorate::{Config, Durability, GroupId, StateMachine, Stateless, builtin};
+use quorate::{Config, GroupId, StateMachine, Stateless, builtin};
 
 /// Creates empty state machines.
 #[derive(Clone)]
@@ -82,9 +83,8 @@ impl fmt::Debug for Machine {
 
 #[cfg(test)]
 mod tests {
-    use quorate::{
-        Batch, CheckpointPairs, CheckpointReader, DatabaseHooks, Outcomes, RestoreError,
-    };
+    use quorate::plugin::DatabaseHooks;
+    use quorate::{Batch, CheckpointPairs, CheckpointReader, Outcomes, RestoreError};
     use quorate_conformance::database::Redb;
 
     use super::*;

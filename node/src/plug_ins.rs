@@ -2,7 +2,8 @@
 
 use std::sync::OnceLock;
 
-use quorate::{Config, Drivers, NodeBuilder, Tolerance, Transports, builtin};
+use quorate::plugin::{Tolerance, Transports};
+use quorate::{Config, Drivers, NodeBuilder, builtin};
 
 static PLUG_INS: OnceLock<PlugIns> = OnceLock::new();
 

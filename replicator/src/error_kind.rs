@@ -112,7 +112,6 @@ impl From<io::Error> for Error {
 
 /// Converts an error type that has a `kind()` into [`Error`]. With a second argument, it also
 /// defines a `kind()` that always returns this variant of [`ErrorKind`].
-#[doc(hidden)]
 #[macro_export]
 macro_rules! into_error {
     ($error:ty) => {

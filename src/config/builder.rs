@@ -109,7 +109,7 @@ impl ConfigBuilder {
     /// Reads the `QUORATE_*` settings from `variables`, typically [`std::env::vars_os`].
     ///
     /// For example, `QUORATE_NODE_DATA_DIR` sets `data_dir` in `[node]`. `QUORATE_SECRET` holds the
-    /// text of the [cluster's secret](crate::ClusterConfig). `QUORATE_CONFIG` names the file,
+    /// text of the [cluster's secret](crate::config::ClusterConfig). `QUORATE_CONFIG` names the file,
     /// unless the builder gets a [`file`](Self::file) or a [`text`](Self::text).
     ///
     /// # Errors

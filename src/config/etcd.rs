@@ -102,7 +102,6 @@ impl EtcdConfig {
 
     /// Returns the principal of each name in [`client_names`](Self::client_names). Returns `None`
     /// if an entry is invalid, or a name occurs twice.
-    #[doc(hidden)]
     pub fn principals(&self) -> Option<BTreeMap<String, String>> {
         let parse = |entry: &String| {
             let (name, principal) = entry.rsplit_once('=')?;

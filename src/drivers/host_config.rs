@@ -2,7 +2,8 @@
 
 use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, ProtocolVersion, Retain};
 
-use crate::{CheckpointConfig, Config, Origin};
+use crate::config::CheckpointConfig;
+use crate::{Config, Origin};
 
 /// Limits the checkpoints that a node's timers trigger per `checkpoint.interval`, over all groups.
 const GROUPS_PER_INTERVAL: u32 = 128;
@@ -63,7 +64,7 @@ fn defers_checkpoints(config: &Config) -> bool {
         && !config.cold.enabled
 }
 
-fn log_config(log: &crate::LogConfig) -> LogConfig {
+fn log_config(log: &crate::config::LogConfig) -> LogConfig {
     let mut config = LogConfig::default();
     config.segment_bytes = log.segment_bytes;
     config.tail_cache_bytes = count(log.tail_cache_bytes);

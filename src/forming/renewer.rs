@@ -7,9 +7,10 @@ use parking_lot::Mutex;
 use quorate_transport_quic::{ClusterSecret, Secret};
 
 use super::settings::{Settings, VALIDITY_DAYS, identity, is_from_future, read_secret};
+use crate::config::ClusterConfig;
 use crate::network::Network;
+use crate::problem_kind::ProblemKind;
 use crate::problems::Reports;
-use crate::{ClusterConfig, ProblemKind};
 
 /// How often the node reads the file with the secret.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -16,8 +16,9 @@ use quorate_transport_quic::{
 };
 
 use crate::administrators::Administrators;
+use crate::config::{ClusterConfig, ClusterRole};
 use crate::network::{self, Network};
-use crate::{ClusterConfig, ClusterRole, Config, NodeError};
+use crate::{Config, NodeError};
 
 /// The validity of a node's TLS certificate. Its connections end with it.
 pub(super) const VALIDITY_DAYS: u32 = 90;

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use super::settings::{Answers, Settings, introduce};
 use super::troubles::{self, GRACE_PERIOD, Troubles};
-use crate::ProblemKind;
 use crate::life::{End, Life};
 use crate::network::Network;
+use crate::problem_kind::ProblemKind;
 use crate::problems::Reports;
 use crate::start_file::{BoundFile, StartFile};
 

@@ -8,7 +8,7 @@ use quorate_driver_raft::forming::Introduction;
 use tokio::time::Instant;
 
 use super::settings::Answers;
-use crate::ProblemKind;
+use crate::problem_kind::ProblemKind;
 use crate::problems::Reports;
 
 /// How long a condition must last before the node reports it as a problem.

@@ -9,7 +9,7 @@ impl Node<Namespaces> {
     /// Opens a key-value node with the drivers of [`builtin`](crate::builtin).
     ///
     /// Waits until the node has applied all previously accepted frames and is ready to serve.
-    /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
+    /// [`NodeConfig::open_within`](crate::config::NodeConfig) limits the wait.
     ///
     /// ```
     /// use quorate::{Config, Health, Node};
@@ -41,7 +41,7 @@ impl Node<()> {
     /// Opens a node with a custom state machine and the drivers of [`builtin`](crate::builtin).
     ///
     /// Waits until the node has applied all previously accepted frames and is ready to serve.
-    /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
+    /// [`NodeConfig::open_within`](crate::config::NodeConfig) limits the wait.
     ///
     /// ```
     /// use quorate::{Config, Node, ShardKey, Stateless};

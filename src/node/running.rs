@@ -166,7 +166,6 @@ impl<S: ?Sized> Node<S> {
     }
 
     /// Like [`close`](Self::close), and reports which nodes took over the leadership.
-    #[doc(hidden)]
     pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
         self.shared.close_with_report().await
     }

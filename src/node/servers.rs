@@ -9,9 +9,9 @@ use quorate_replicator::{BackupMetrics, Transport};
 use quorate_shard::{Kv, Shards};
 
 use super::{Namespaces, Node};
-use crate::Measurement;
 #[cfg(feature = "quic")]
 use crate::NodeError;
+use crate::measurement::Measurement;
 use crate::problem_kind::ProblemKind;
 
 impl<S: ?Sized> Node<S> {
@@ -26,7 +26,7 @@ impl<S: ?Sized> Node<S> {
     ///
     /// Fails if the node does not use a network transport.
     #[cfg(feature = "quic")]
-    pub fn network_status(&self) -> Result<crate::NetworkStatus, NodeError> {
+    pub fn network_status(&self) -> Result<quorate_transport_quic::NetworkStatus, NodeError> {
         Ok(self.shared.network()?.status())
     }
 
@@ -136,7 +136,7 @@ impl<S: ?Sized> Node<S> {
     /// Returns the stage of the node, which determines the requests that its ports may serve.
     #[cfg(feature = "quic")]
     #[doc(hidden)]
-    pub fn life_cycle(&self) -> &crate::LifeCycle {
+    pub fn life_cycle(&self) -> &quorate_client::LifeCycle {
         &self.shared.life.cycle
     }
 

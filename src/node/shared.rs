@@ -11,7 +11,7 @@ use quorate_replicator::{
     ShardKey, Status, SubscribeError, Subscription, Transport,
 };
 use quorate_services::lock::Locks;
-use quorate_services::state::{Activator, database};
+use quorate_services::state::Activator;
 use quorate_shard::Kv;
 
 #[cfg(feature = "quic")]
@@ -36,7 +36,7 @@ pub(super) struct Shared {
     /// `None` without replicated types or a database.
     pub(super) activator: Option<Activator>,
     /// `None` unless the state machine has a database.
-    pub(super) database: Option<Arc<database::Link>>,
+    pub(super) database: Option<Arc<quorate_services::state::Link>>,
     /// The client of the store that a custom machine wraps, or that guards its database.
     pub(super) guards: Option<Kv>,
     pub(super) problems: Arc<Problems>,

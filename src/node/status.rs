@@ -3,7 +3,7 @@
 use quorate_replicator::{EventStream, GroupId, Metrics, Status};
 
 use super::Node;
-use crate::LeadershipWatch;
+use crate::leadership::LeadershipWatch;
 
 impl<S: ?Sized> Node<S> {
     /// Returns the current status of the node, with its [problems](Status::problems).

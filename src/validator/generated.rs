@@ -17,7 +17,8 @@ use quorate_replicator::SessionId;
 use quorate_storage::files::write_new;
 
 use super::error::KeyError;
-use crate::{Config, LimitsConfig};
+use crate::Config;
+use crate::config::LimitsConfig;
 
 /// Returns the directory of the files. The name is stored, and the host's driver switch knows it.
 pub(super) fn path(data_dir: &Path, store: [u8; 16]) -> PathBuf {

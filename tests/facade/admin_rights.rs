@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use quorate::access::{Access, Pattern, ROOT, Right};
+use quorate::plugin::BackupRequest;
 use quorate::testing::Cluster;
-use quorate::{
-    Admin, BackupRequest, Client, Consistency, Cursor, GroupId, MemberChange, NodeId, ShardKey,
-};
+use quorate::{Admin, Client, Consistency, Cursor, GroupId, MemberChange, NodeId, ShardKey};
 
 use crate::cluster::runs;
 use crate::signed_access;

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use quorate::audit::{AuditOptions, StoredAuditError, stored};
 use quorate::certificate::{
     AuditError, BodyKind, Certificate, FaultModel, Genesis, Header, Scheme, SigningKey, Validator,
-    VoteType, audit_history, body_hash, vote_bytes,
+    VoteType, audit_history, body_hash,
 };
 use quorate::{GroupId, NodeId};
+use quorate_certificate::vote_bytes;
 use quorate_driver_api::{EngineDriver as _, Input, Opening, Output};
 use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};

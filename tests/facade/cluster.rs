@@ -48,8 +48,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::kv::{PutOptions, ReadOptions};
+use quorate::status::MemberRole;
 use quorate::testing::{Cluster, ClusterBuilder, LinkFaults, MemoryHub, TokioClock};
-use quorate::{Config, GroupId, MemberChange, MemberRole, Node, NodeBuilder, NodeId, ShardKey};
+use quorate::{Config, GroupId, MemberChange, Node, NodeBuilder, NodeId, ShardKey};
 
 const GROUP: GroupId = GroupId::new(0);
 const MINUTE: Duration = Duration::from_secs(60);

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use quorate::plugin::{Driver, Env, Registry};
 use quorate::*;
 use serde::Deserialize;
 

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use quorate::builtin::{self, SwitchOptions, data_dir_info};
 use quorate::kv::{PutOptions, ReadOptions};
-use quorate::{
-    Capabilities, Config, Drivers, GroupId, NodeBuilder, NodeError, OpenError, ShardKey, Tolerance,
-};
+use quorate::plugin::{Capabilities, Tolerance};
+use quorate::{Config, Drivers, GroupId, NodeBuilder, NodeError, OpenError, ShardKey};
 use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
 use quorate_driver_local::{Local, LocalConfig};
 

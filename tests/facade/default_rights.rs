@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use quorate::access::{Limit, Pattern, Right};
 use quorate::kv::{Op, PutOptions, ReadOptions};
+use quorate::status::ProblemKind;
 use quorate::tls::{Authority, Subject, Validity};
 use quorate::{
     Client, ClientConfig, Cursor, ErrorKind, FoundedCluster, GroupId, MemberChange, Node, NodeId,
-    ProblemKind, ReplicatorExt as _, Scope, ShardKey, Stateless, found_cluster,
+    ReplicatorExt as _, Scope, ShardKey, Stateless, found_cluster,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);

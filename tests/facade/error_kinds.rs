@@ -9,14 +9,16 @@ use quorate::ErrorKind::{
     Closed, Conflict, Denied, Fault, Full, Invalid, OutcomeUnknown, ReplyLost, Unavailable,
 };
 use quorate::access::Denial;
+use quorate::error::{AdminError, ProposeError, ReadError, Resource};
 use quorate::events::{ExecuteError, SubscriptionError};
+use quorate::frame::Moved;
 use quorate::kv::{KvError, KvReadError, PutOptions};
 use quorate::lock::LockError;
 use quorate::moves::MoveError;
 use quorate::shard::Refusal;
 use quorate::{
-    AdminError, Config, Error, ErrorKind, GroupId, Moved, Node, Position, ProposeError, ReadError,
-    Rejection, Resource, SessionError, ShardKey, SubscribeError,
+    Config, Error, ErrorKind, GroupId, Node, Position, Rejection, SessionError, ShardKey,
+    SubscribeError,
 };
 
 /// The sources whose public errors all reach the user.

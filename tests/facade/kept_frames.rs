@@ -4,8 +4,9 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use quorate::error::AdminError;
 use quorate::{
-    Accepted, AdminError, Config, Cursor, ErrorKind, Node, Position, Scope, ShardKey, Stateless,
+    Accepted, Config, Cursor, ErrorKind, Node, Position, Scope, ShardKey, Stateless,
     SubscribeError, SubscriptionEnd,
 };
 use quorate_replicator::limits::{FRAME_BYTES_MAX, KEPT_IN_MEMORY_BYTES_MAX};

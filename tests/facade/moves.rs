@@ -7,16 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::access::{Caller, Right};
 use quorate::builtin::{SwitchOptions, drivers};
+use quorate::error::ProposeError;
 use quorate::events::{Append, Appended, Place};
+use quorate::frame::{Moved, SessionId};
 use quorate::kv::{Op, OrgReadOptions, PutOptions, ReadOptions, Scan};
 use quorate::limits::FRAME_BYTES_MAX;
 use quorate::lock::LockOptions;
 use quorate::moves::{MoveError, Moves};
 use quorate::shard::envelope::{encode_op, open_answer};
-
 use quorate::{
-    Config, Cursor, Decision, Frame, FrameId, GroupId, Kv, Moved, Node, ProposeError,
-    ReplicatorExt as _, Scope, Session, SessionError, SessionId, ShardKey, SubscriptionEnd,
+    Config, Cursor, Decision, Frame, FrameId, GroupId, Kv, Node, ReplicatorExt as _, Scope,
+    Session, SessionError, ShardKey, SubscriptionEnd,
 };
 use serde::Serialize;
 

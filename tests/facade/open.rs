@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use quorate::plugin::{Clock, Driver, Env, Registry};
 use quorate::*;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_driver_raft::RaftDriver;

@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use quorate::kv::PutOptions;
-use quorate::{BackupMetrics, Config, Node, NodeId, ShardKey, Voting};
+use quorate::status::{BackupMetrics, Voting};
+use quorate::{Config, Node, NodeId, ShardKey};
 use quorate_conformance::until;
 
 const WITHIN: Duration = Duration::from_secs(120);

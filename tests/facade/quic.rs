@@ -4,10 +4,11 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::error::ReadError;
 use quorate::kv::{KvReadError, PutOptions, ReadOptions};
 use quorate::{
-    Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeBuilder, NodeId, ReadError,
-    ReplicatorExt as _, Scope, ShardKey, SubscriptionEnd, builtin,
+    Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeBuilder, NodeId, ReplicatorExt as _,
+    Scope, ShardKey, SubscriptionEnd, builtin,
 };
 use quorate_conformance::until_async;
 use quorate_transport_quic::{Authority, Subject, Validity};

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate::builtin::{Difference, DifferenceKind, Rehearsal, RehearsalReport, ReplayedOutcome};
+use quorate::frame::SessionId;
+use quorate::status::GroupStatus;
 use quorate::*;
 use quorate_conformance::until;
 use tempfile::TempDir;

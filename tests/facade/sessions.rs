@@ -4,9 +4,10 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use quorate::error::ProposeError;
 use quorate::kv::{Op, PutOptions, ReadOptions};
 use quorate::limits::SESSION_UNSETTLED_MAX;
-use quorate::{Attempt, Config, Decision, Node, ProposeError, Session, SessionError, ShardKey};
+use quorate::{Attempt, Config, Decision, Node, Session, SessionError, ShardKey};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 

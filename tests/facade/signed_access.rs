@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use quorate::access::{DenialKind, Pattern, ROOT, Right};
 use quorate::certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
+use quorate::config::read_signing_key;
 use quorate::kv::{Op, PutOptions};
 use quorate::tls::{Authority, Subject, Validity};
-use quorate::{
-    Client, ClientConfig, ClusterId, Config, Kv, Node, NodeId, ShardKey, builtin, read_signing_key,
-};
+use quorate::{Client, ClientConfig, ClusterId, Config, Kv, Node, NodeId, ShardKey, builtin};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const CLUSTER: ClusterId = ClusterId::new([9; 16]);

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quorate::audit::{self, AuditOptions};
 use quorate::builtin::{self, SwitchOptions};
+use quorate::config::Durability;
 use quorate::kv::PutOptions;
 use quorate::{
-    Config, Durability, GroupId, Health, Node, NodeBuilder, NodeError, NodeId, QuorumConfig,
-    ShardKey,
+    Config, GroupId, Health, Node, NodeBuilder, NodeError, NodeId, QuorumConfig, ShardKey,
 };
 use quorate_transport_memory::MemoryHub;
 use tempfile::{TempDir, tempdir};

@@ -4,10 +4,11 @@ use std::cell::RefCell;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use quorate::error::{AdminError, ReadError};
+use quorate::frame::SessionId;
 use quorate::{
-    AdminError, Batch, CheckpointPairs, CheckpointReader, Config, Consistency, Decision, Frame,
-    FrameId, GroupId, Health, Node, Outcomes, Pair, ReadError, RestoreError, SessionId, ShardKey,
-    StateMachine,
+    Batch, CheckpointPairs, CheckpointReader, Config, Consistency, Decision, Frame, FrameId,
+    GroupId, Health, Node, Outcomes, Pair, RestoreError, ShardKey, StateMachine,
 };
 use quorate_conformance::until;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};

@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use quorate::builtin::SwitchOptions;
+use quorate::error::WaitError;
+use quorate::status::MemberRole;
 use quorate::{
-    Config, Cursor, HistoryId, MemberChange, MemberRole, Node, NodeBuilder, NodeId, Position,
-    Scope, ShardKey, Stateless, SubscribeError, Subscription, SubscriptionEnd, WaitError,
+    Config, Cursor, HistoryId, MemberChange, Node, NodeBuilder, NodeId, Position, Scope, ShardKey,
+    Stateless, SubscribeError, Subscription, SubscriptionEnd,
 };
 use quorate_conformance::{budget, until, until_async};
 use quorate_transport_memory::MemoryHub;

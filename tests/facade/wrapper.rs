@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use quorate::builtin::{self, Notes, SwitchOptions};
+use quorate::builtin::{self, SwitchOptions};
 use quorate::kv::ReadOptions;
-use quorate::state::{Context, Emits, Replicated, State, wire};
+use quorate::plugin::ApplicationHooks;
+use quorate::state::{Context, Emits, Replicated, State};
+use quorate::status::Timeline;
 use quorate::{
-    ApplicationHooks, Batch, Bytes, CheckpointPairs, CheckpointReader, Config, GroupId, Node,
-    Outcomes, Pair, RestoreError, ShardKey, StateMachine, Timeline,
+    Batch, Bytes, CheckpointPairs, CheckpointReader, Config, GroupId, Node, Outcomes, Pair,
+    RestoreError, ShardKey, StateMachine,
 };
 use quorate_conformance::until;
+use quorate_host::Notes;
+use quorate_shard::state::wire;
 
 const LONG: Duration = Duration::from_secs(60);
 

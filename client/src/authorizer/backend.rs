@@ -1,11 +1,10 @@
 //! The right that each method of a backend needs.
 
 use std::future::ready;
-use std::io;
-use std::slice;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{io, slice};
 
 use async_trait::async_trait;
 use futures_util::future::Either;
@@ -18,6 +17,7 @@ use quorate_replicator::{
     ProposeError, ReadError, Reply, Resource, Scope, ShardKey, Signer, Status, SubscribeError,
     Subscription,
 };
+use quorate_shard::ShardsInternals as _;
 use quorate_shard::access::{Caller, Right};
 use quorate_shard::kv::KvReadError;
 use tokio::time::{Instant, timeout};

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::{Consistency, ReadError, Resource, ShardKey};
+use quorate_shard::ShardsInternals as _;
 use quorate_shard::access::{self, Right};
 use quorate_shard::kv::{
     Applied, Changes, Got, KvReadError, Local, LongPoll, NamespacePage, OrgPage, OrgReadOptions,
@@ -307,7 +308,7 @@ fn need_of_get<'a>(shard: &'a ShardKey, key: &[u8]) -> Need<'a> {
 fn need_of_query<'a>(shard: &'a ShardKey, query: &[u8]) -> Need<'a> {
     if access::is_policy_query(query) || quorate_shard::is_survey(query) {
         Need::ClusterAdmin(shard)
-    } else if access::is_revocations_query(query) {
+    } else if quorate_shard::is_revocations_query(query) {
         Need::Position(shard)
     } else if wire::lists_namespaces(query) {
         Need::Whole(shard)

@@ -4,9 +4,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use quorate_replicator::{Backend, Consistency, ReadError, ShardKey};
-use quorate_shard::Shards;
 use quorate_shard::access::{DefaultRules, Denial, Policy, Right};
 use quorate_shard::kv::{Applied, KvReadError, OrgReadOptions, Reads as _};
+use quorate_shard::{Shards, ShardsInternals as _};
 
 use crate::account::{Account, Accounts};
 

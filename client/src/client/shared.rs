@@ -10,7 +10,6 @@ use quorate_replicator::{
     Subscription,
 };
 use quorate_services::lock::Locks;
-use quorate_services::state::database;
 
 use crate::remote::Remote;
 
@@ -25,7 +24,7 @@ pub(super) struct Shared {
     pub(super) session: Session,
     pub(super) locks: Locks,
     /// `None` unless the nodes have a custom state machine.
-    pub(super) database: Option<Arc<database::Link>>,
+    pub(super) database: Option<Arc<quorate_services::state::Link>>,
 }
 
 #[async_trait]

@@ -12,10 +12,10 @@ use quorate_replicator::{
     Accepted, Cursor, GroupId, Handler, HandlerError, Health, MemberChange, NodeId, Position,
     ReadError, Resource, Scope, ShardKey, Status, SubscribeError,
 };
-use quorate_shard::Refusal;
 use quorate_shard::kv::{
     Changes, KvReadError, OrgReadOptions, PutOptions, ReadOptions, Reply, Scan,
 };
+use quorate_shard::{Refusal, ShardsInternals as _};
 use quorate_transport_quic::{ClientName, Clients, Lane, Limits};
 
 use crate::raft_cluster::RaftCluster;

@@ -41,7 +41,6 @@
 //! - **R11** The put of a body precedes the notes that vote for that body.
 
 pub mod codec;
-#[doc(hidden)]
 pub mod msgpack;
 
 mod batch;

@@ -20,7 +20,6 @@ mod config;
 mod driver;
 mod engine;
 #[cfg(feature = "simulation")]
-#[doc(hidden)]
 pub mod fuzzing;
 mod inspection;
 mod keys;
@@ -29,7 +28,6 @@ mod message;
 mod setup;
 mod signature;
 #[cfg(feature = "simulation")]
-#[doc(hidden)]
 pub mod simulation;
 mod state_record;
 mod stored;

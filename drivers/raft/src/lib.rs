@@ -34,10 +34,8 @@ mod driver;
 mod engine;
 mod errors;
 mod failover;
-#[doc(hidden)]
 pub mod forming;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
 pub mod fuzzing;
 mod head;
 mod hello;

@@ -140,7 +140,6 @@ impl HandOver {
     }
 
     /// Takes the export that completes the checkpoint, if the state is in a database.
-    #[doc(hidden)]
     pub fn take_export(&mut self) -> Option<Export> {
         self.export.0.take()
     }

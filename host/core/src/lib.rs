@@ -45,7 +45,6 @@ pub use checkpoints::recovered::RecoveredCheckpoint;
 pub use checkpoints::space::{SpaceDemand, Urgency};
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
 pub use core::HostCore;
-#[doc(hidden)]
 pub use database::{
     OpenDatabase, Stamp, holds_export, install_export, store_export, store_position,
 };
@@ -55,9 +54,7 @@ pub use frames::hashed_frame::HashedFrame;
 pub use frames::shared_links::SharedLinks;
 pub use hand_over::{HandOver, HandOverError, Inheritance};
 pub use integrity::FaultKind;
-#[doc(hidden)]
 pub use integrity::{Note, Obstacle, Panic};
-#[doc(hidden)]
 pub use job::rewind::ReadLog;
 pub use kept::reader::{KeptRead, KeptReadError};
 pub use kept::release::release_payload;
@@ -73,7 +70,6 @@ pub use replay::{
     Difference, DifferenceKind, RecordedHashes, Replay, ReplayReplica, ReplayedFrame,
     ReplayedOutcome,
 };
-#[doc(hidden)]
 pub use snapshot::fuzzing;
 pub use snapshot::{
     SnapshotError, SnapshotHead, SnapshotOffer, SnapshotPlan, SnapshotSink, SnapshotSource,
@@ -86,7 +82,6 @@ pub use state::sessions::SessionLimits;
 pub use status::LAG_MAX;
 pub use stores::{GroupStores, Stores, StoresConfig};
 pub use subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
-#[doc(hidden)]
 pub use {
     job::{FinishedJob, MachineJob},
     state::skip::Skip,

@@ -24,7 +24,6 @@
 
 mod error;
 mod format;
-#[doc(hidden)]
 pub mod fuzzing;
 mod offer;
 mod sink;

@@ -89,7 +89,6 @@ impl Stores {
     ///
     /// As `open`, or a database is unreadable, belongs elsewhere, or is ahead of the log. No
     /// database has been written to.
-    #[doc(hidden)]
     pub fn open_with_databases(
         disk: Arc<dyn Disk>,
         path: &Path,

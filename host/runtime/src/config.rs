@@ -82,7 +82,6 @@ pub struct HostConfig {
     pub disk: Option<Arc<dyn Disk>>,
     /// Whether `disk` is in memory, never blocks, and ends with the transport's network.
     /// A durable node needs this to run in lockstep with a test.
-    #[doc(hidden)]
     pub is_disk_simulated: bool,
 }
 

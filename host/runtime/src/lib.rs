@@ -42,11 +42,9 @@ mod threads;
 pub use config::HostConfig;
 pub use disk::damage::damaged_node::DamagedNode;
 pub use disk::databases::MakeMachine;
-#[doc(hidden)]
 pub use disk::notes::Notes;
 pub use hosted::Hosted;
 pub use offline::rehearse::{Rehearsal, RehearsalReport};
-#[doc(hidden)]
 pub use offline::repair::{repair, undo_repair};
 pub use offline::restore::{GroupRestored, RestoreInput, RestoreReport};
 pub use offline::switch::{
@@ -62,6 +60,5 @@ pub use quorate_host_core::{
     CheckpointPolicy, Difference, DifferenceKind, MomentFilter, ReplayedFrame, ReplayedOutcome,
     Retain, SessionLimits,
 };
-#[doc(hidden)]
 pub use quorate_storage::shell_word;
 pub use quorate_storage::{Disk, LogConfig};

@@ -411,7 +411,6 @@ impl CheckpointStore {
     /// # Errors
     ///
     /// As [`stage`](Self::stage).
-    #[doc(hidden)]
     pub fn draft(&self) -> Result<Stage, CheckpointError> {
         self.first_error.check()?;
         let (disk, path) = (Arc::clone(&self.disk), self.paths.new.clone());
@@ -425,7 +424,6 @@ impl CheckpointStore {
     /// # Errors
     ///
     /// As [`write`](Self::write).
-    #[doc(hidden)]
     pub fn replace(&self, draft: Stage, meta: CheckpointMeta) -> Result<(), CheckpointError> {
         let _writer = self.writer.lock();
         self.first_error.check()?;

@@ -226,25 +226,21 @@ impl DataDir {
     }
 
     /// Returns the disk of the whole directory.
-    #[doc(hidden)]
     pub fn root(&self) -> Arc<dyn Disk> {
         Arc::clone(&self.disk)
     }
 
     /// Returns the [id](Self::store) of a directory that may be in use.
-    #[doc(hidden)]
     pub fn peek_store(disk: &dyn Disk) -> Result<[u8; 16], DataDirError> {
         Ok(read_manifest(disk)?.ok_or(DataDirError::NotSetUp)?.store)
     }
 
     /// Returns whether a process holds the lock of a directory.
-    #[doc(hidden)]
     pub fn is_in_use(disk: &dyn Disk) -> bool {
         matches!(lock(disk), Err(DataDirError::InUse))
     }
 
     /// Copies the checkpoint of a group, if it has one, into the root of `to`.
-    #[doc(hidden)]
     pub fn copy_checkpoint(&self, group: GroupId, to: &dyn Disk) -> io::Result<()> {
         files::copy_checkpoint(&*self.data, group.number(), to)
     }
@@ -263,7 +259,6 @@ impl DataDir {
     /// # Errors
     ///
     /// If the disk fails.
-    #[doc(hidden)]
     pub fn database_dir(&self, group: GroupId) -> Result<Option<String>, DataDirError> {
         let (disk, path) = (&self.disk, format!("{DATABASE_DIR}/g{}", group.number()));
         let found = if self.mode == DataMode::ReadOnly {

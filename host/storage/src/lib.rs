@@ -25,7 +25,6 @@ mod replace;
 mod set_aside;
 mod shell;
 
-#[doc(hidden)]
 pub use checkpoint::FileBackend;
 pub use checkpoint::{
     Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointSpace, CheckpointStore,
@@ -38,18 +37,14 @@ pub use data_dir::{
 pub use disk::{Disk, DiskFile, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES};
 #[cfg(feature = "sim-disk")]
 pub use disk::{Fault, Keep, SimDisk, is_power_cut};
-#[doc(hidden)]
 pub use hash::hash_joined;
 pub use inventory::Inventory;
 pub use layout::{CHECKPOINT_DIR, LOG_DIR};
-#[doc(hidden)]
 pub use log::fuzzing;
 pub use log::{
     Health, Log, LogConfig, LogError, LogFeed, LogLimit, LogMode, LogQueue, LogReader, LogSpace,
     LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare,
 };
 pub use quorate_driver_api::{Body, Entry, Index, Record, Recovered, Seal, Seq, Tag};
-#[doc(hidden)]
 pub use replace::replace_file;
-#[doc(hidden)]
 pub use shell::shell_word;

@@ -24,7 +24,6 @@ mod coverage;
 mod error;
 mod evacuation;
 mod format;
-#[doc(hidden)]
 pub mod fuzzing;
 mod group_log;
 mod intact_part;

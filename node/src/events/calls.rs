@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use quorate::SessionError;
+use quorate::error::ReadError;
 use quorate::events::EventStore;
 use quorate::events::protocol::{CLOSED, DELETING, NO_GROUP, OTHER_FILTER};
 use quorate::kv::{KvError, KvReadError, ReadOptions};
 use quorate::shard::Refusal;
-use quorate::{ReadError, SessionError};
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::ReadError;
+use quorate::error::ReadError;
 use quorate::events::{
     Batch, Consumer, Filter, Group, GroupOptions, Place, Start, SubscriptionError,
 };

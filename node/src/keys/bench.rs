@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::{Kv, Session, ShardKey, Status};
 use serde_json::json;

@@ -6,8 +6,9 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use data_encoding::HEXLOWER;
+use quorate::frame::SessionId;
 use quorate::kv::{Entry, OrgPage, OrgReadOptions, PageToken, ReadOptions, Scan};
-use quorate::{Kv, SessionId, ShardKey};
+use quorate::{Kv, ShardKey};
 
 use crate::cli::ExportArgs;
 use crate::exit::{Exit, Failure};

@@ -47,8 +47,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::config::Durability;
 use quorate::plugin::Backend;
-use quorate::{Bytes, Durability, Frame, Reply, ShardKey};
+use quorate::{Bytes, Frame, Reply, ShardKey};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

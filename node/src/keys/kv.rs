@@ -3,12 +3,13 @@
 use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 
+use quorate::error::{ProposeError, ReadError};
 use quorate::kv::{
     Condition, DeleteOptions, Entry, KvError, KvReadError, Page, PutOptions, ReadOptions, Scan,
 };
 use quorate::limits::FRAME_BYTES_MAX;
 use quorate::shard::StateLimit;
-use quorate::{Kv, ProposeError, ReadError, SessionError, ShardKey};
+use quorate::{Kv, SessionError, ShardKey};
 use serde_json::json;
 
 use crate::cli::{KvCommand, Output};

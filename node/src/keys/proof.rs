@@ -12,8 +12,9 @@ use quorate::audit::{AuditOptions, StoredAuditError, prove};
 use quorate::certificate::{
     DecidedFrame, Genesis, PROOF_BYTES_MAX, PROOF_MAGIC, ProvenFrame, VerifiedProof,
 };
+use quorate::error::ReadError;
 use quorate::kv::{Op, TransactionOp};
-use quorate::{Bytes, Config, GroupId, ReadError, ShardKey, builtin};
+use quorate::{Bytes, Config, GroupId, ShardKey, builtin};
 use serde_json::{Value, json};
 
 use crate::cli::{Global, Output};

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use quorate::error::{ProposeError, ReadError, Resource};
+use quorate::frame::{FrameRole, SessionId};
 use quorate::limits::SESSION_UNSETTLED_MAX;
 use quorate::shard::envelope;
 use quorate::*;

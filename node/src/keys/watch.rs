@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use quorate::Kv;
+use quorate::error::ReadError;
 use quorate::kv::{Change, KvReadError};
 use quorate::watch::{Watch, WatchCursor, WatchError, WatchEvent, WatchOptions};
-use quorate::{Kv, ReadError};
 use quorate_http::json::WatchEventKind;
 use serde_json::json;
 

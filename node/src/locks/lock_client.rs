@@ -216,7 +216,8 @@ fn outcome(
 
 #[cfg(test)]
 mod tests {
-    use quorate::{Config, Node, ProposeError};
+    use quorate::error::ProposeError;
+    use quorate::{Config, Node};
 
     use super::*;
 

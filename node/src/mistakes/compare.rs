@@ -1,6 +1,6 @@
 //! `quorate compare`: compares the values or the databases of all members.
 
-use quorate::AdminError;
+use quorate::error::AdminError;
 use quorate::plugin::Backend;
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! `quorate repair`: makes a stopped node get the state of its peers.
 
-use quorate::{Config, builtin};
+use quorate::Config;
 use serde_json::json;
 
 use super::arguments::RepairArgs;
@@ -18,7 +18,7 @@ pub(crate) fn run(
 ) -> Result<Exit, Failure> {
     let RepairArgs { group, undo } = *arguments;
     let done = match undo {
-        true => builtin::undo_repair(&config.node.data_dir, group)
+        true => quorate_host::undo_repair(&config.node.data_dir, group)
             .map(|groups| (groups, None))
             .map_err(Into::into),
         false => plug_ins::drivers()

@@ -3,9 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate::builtin::{self, Notes, Obstacle, SwitchOptions};
+use quorate::builtin::{self, SwitchOptions};
 use quorate::limits::DEFAULT_TIMEOUT;
 use quorate::{Config, Position};
+use quorate_host::Notes;
+use quorate_host_core::Obstacle;
 use serde_json::json;
 
 use super::arguments::SkipArgs;
@@ -80,7 +82,7 @@ fn approve(
     let mut approved = None;
     loop {
         let note = notes.read(group).map_err(unusable)?;
-        let is_named = |skip: &builtin::Skip| {
+        let is_named = |skip: &quorate_host_core::Skip| {
             approved.as_ref().map_or(skip.position == position, |it| it == skip)
         };
         let panic = match note.panic {

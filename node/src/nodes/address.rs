@@ -2,8 +2,9 @@
 
 use std::str::FromStr;
 
+use quorate::NodeId;
+use quorate::error::IdError;
 use quorate::setup::{Address, SetupError};
-use quorate::{IdError, NodeId, builtin};
 use serde::{Deserialize, Serialize};
 
 /// A node and where others reach it, as `n1=HOST:PORT`.
@@ -17,7 +18,7 @@ pub(crate) struct NodeAt {
 impl NodeAt {
     /// Formats it as a shell argument. Unquoted brackets of an IPv6 address would be a pattern.
     pub(crate) fn argument(&self) -> String {
-        format!("{}={}", self.node, builtin::shell_word(self.address.to_string()))
+        format!("{}={}", self.node, quorate_storage::shell_word(self.address.to_string()))
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate::{Client, GroupStatus, Health, Kv, MemberRole, NodeId, Status};
+use quorate::status::{GroupStatus, MemberRole};
+use quorate::{Client, Health, Kv, NodeId, Status};
 
 /// How long to wait for the status of a node.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +45,9 @@ pub(crate) fn addresses(client: &Client) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate::{Durability, GroupId, Role};
+    use quorate::GroupId;
+    use quorate::config::Durability;
+    use quorate::status::Role;
 
     use super::*;
 

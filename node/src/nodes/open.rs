@@ -3,7 +3,8 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use quorate::{Config, Durability, Node, NodeConfig, NodeError, OpenError, builtin};
+use quorate::config::{Durability, NodeConfig};
+use quorate::{Config, Node, NodeError, OpenError, builtin};
 
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;

@@ -1,6 +1,7 @@
 //! The configuration of a stopped node, completed from its data directory.
 
-use quorate::{Config, Durability, Origin, builtin};
+use quorate::config::Durability;
+use quorate::{Config, Origin, builtin};
 
 use crate::exit::Failure;
 use crate::plug_ins;

@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate::error::ClientError;
 use quorate::plugin::Backend;
 use quorate::setup::Address;
 use quorate::setup::files::CLIENT_FILE;
 use quorate::tls::CertificateInfo;
-use quorate::{Client, ClientConfig, ClientError, Config, Kv, Replicator};
+use quorate::{Client, ClientConfig, Config, Kv, Replicator};
 
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use quorate::access::{Access, AccessError, DenialKind, Policy, PolicyError, ROOT, Right};
 use quorate::certificate::{Scheme, SigningKey};
-use quorate::{Kv, ShardKey, read_signing_key};
+use quorate::config::read_signing_key;
+use quorate::{Kv, ShardKey};
 use serde_json::json;
 
 use self::arguments::{AccessCommand, PolicyCommand};

@@ -5,10 +5,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate::certificate::{ChangeProposal, ValidatorChange};
-use quorate::{
-    AdminError, Client, ClientConfig, ErrorKind, GroupId, Health, MemberChange, MemberRole, NodeId,
-    Status,
-};
+use quorate::error::AdminError;
+use quorate::status::MemberRole;
+use quorate::{Client, ClientConfig, ErrorKind, GroupId, Health, MemberChange, NodeId, Status};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

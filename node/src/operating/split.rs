@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate::{GroupId, GroupStatus, Health, NodeId, ProblemKind, Role, Status, Timeline};
+use quorate::status::{GroupStatus, ProblemKind, Role, Timeline};
+use quorate::{GroupId, Health, NodeId, Status};
 
 use crate::nodes::cluster_status::Statuses;
 use crate::terminal::escape::escaped;
@@ -111,7 +112,7 @@ fn pair<'a>(
 mod tests {
     use std::time::SystemTime;
 
-    use quorate::Durability;
+    use quorate::config::Durability;
 
     use super::*;
 

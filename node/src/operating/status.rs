@@ -5,7 +5,8 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use quorate::{Client, GroupStatus, Health, NodeId, Problem, Status};
+use quorate::status::{GroupStatus, Problem};
+use quorate::{Client, Health, NodeId, Status};
 use serde_json::{Value, json};
 
 use crate::cli::{Output, StatusArgs};
@@ -325,7 +326,9 @@ fn as_text(status: &Status, data_dir: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate::{Durability, GroupId, PeerStatus, Role};
+    use quorate::GroupId;
+    use quorate::config::Durability;
+    use quorate::status::{PeerStatus, Role};
 
     use super::*;
 

@@ -1,8 +1,10 @@
 //! `quorate type`: the replicated types of a node or cluster.
 
 use quorate::Kv;
-use quorate::state::{TypeStatus, Types, Untyped, wire};
+use quorate::state::{TypeStatus, Types};
 use quorate_http::json::TypeInGroup;
+use quorate_services::state::Untyped;
+use quorate_shard::state::wire;
 use serde_json::{Value, json};
 
 use super::any_json::AnyJson;

@@ -64,7 +64,7 @@ pub(crate) fn run(
                      member approve {out}\n\
                      3. at any later time, move {next} to key_file",
                     next = next.display(),
-                    out = builtin::shell_word(out),
+                    out = quorate_storage::shell_word(out),
                 )
             })
         }

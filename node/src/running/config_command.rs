@@ -1,6 +1,7 @@
 //! `quorate config`: checks or explains the configuration without starting a node.
 
-use quorate::{Config, Explained, NodeError, OpenError, builtin};
+use quorate::config::Explained;
+use quorate::{Config, NodeError, OpenError, builtin};
 use serde_json::json;
 
 use crate::cli::{ConfigCommand, Output};

@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 
 use quorate::NodeId;
 use quorate::access::ROOT;
-use quorate::builtin::shell_word;
 use quorate::setup::files::{CLIENT_FILE, NODE_FILE};
 use quorate::setup::{Address, Cluster};
 use quorate_replicator::support::Backoff;
+use quorate_storage::shell_word;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::signal::unix::SignalKind;

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate::frame::SessionId;
 use quorate::kv::{PutOptions, ReadOptions};
-use quorate::{Client, ClientConfig, NodeId, SessionId, ShardKey};
+use quorate::{Client, ClientConfig, NodeId, ShardKey};
 use serde_json::json;
 use tokio::sync::watch;
 

@@ -17,11 +17,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
+use quorate::plugin::PeerState;
+use quorate::status::{EventStream, Problem, ProblemKind};
 use quorate::tls::CertificateInfo;
-use quorate::{
-    Config, EventStream, Health, NetworkConfig, NodeId, PeerState, Problem, ProblemKind, Status,
-    builtin,
-};
+use quorate::{Config, Health, NetworkConfig, NodeId, Status, builtin};
 use quorate_backup::Schedule;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::sync::oneshot;

@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
 use quorate::NodeId;
-use quorate::builtin::{self, DataDirInfo, shell_word};
+use quorate::builtin::{self, DataDirInfo};
 use quorate::certificate::FaultModel;
 use quorate::setup::files::{CLIENT_FILE, GENESIS_FILE, NODE_FILE, SECRET_FILE, lock};
 use quorate::setup::{Cluster, GenesisOptions};
 use quorate::tls::CertificateInfo;
+use quorate_storage::shell_word;
 use serde_json::json;
 
 use crate::cli::Output;

@@ -12,11 +12,11 @@ use std::fs;
 use std::path::Path;
 
 use data_encoding::HEXLOWER;
+use quorate::ClusterId;
 use quorate::certificate::{Genesis, SigningKey};
 use quorate::setup::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, NODE_FILE, lock};
 use quorate::setup::{Cluster, Founding};
 use quorate::tls::{Authority, CertificateInfo, Identity, Secret, Subject};
-use quorate::{ClusterId, builtin};
 use serde_json::json;
 
 use crate::cli::Output;
@@ -71,7 +71,7 @@ pub(crate) fn init(arguments: &InitValidatorArgs, output: Output) -> Result<Exit
              {program} init-node --card CARD --authority cluster\n\
              2. install the bundle that you get back:\n   \
              {program} validator install {bundle} --into {out}",
-                out = builtin::shell_word(out),
+                out = quorate_storage::shell_word(out),
                 bundle = Bundle::file_name(node.node),
             )
         },
@@ -283,7 +283,7 @@ fn write_node_config(cluster: &Cluster, card: &Card, into: &Path) -> Result<(), 
 }
 
 fn next_steps(genesis: &Genesis, config: &Path, joins: bool) -> String {
-    let (program, config) = (program::name(), builtin::shell_word(config));
+    let (program, config) = (program::name(), quorate_storage::shell_word(config));
     let mut text = format!(
         "{}\n\n\
          1. compare the genesis with each other organisation, and not through the authority\n\

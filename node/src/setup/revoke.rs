@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate::access::{Policy, ROOT};
-use quorate::account::WRITE_LEASE;
 use quorate::setup::files::SECRET_FILE;
-use quorate::tls::{CertificateInfo, Identity, Subject, client_revocation, sha256_hex};
+use quorate::tls::{CertificateInfo, Identity, Subject};
 use quorate::{Client, ClientConfig, MemberChange, NodeId};
+use quorate_client::account::WRITE_LEASE;
+use quorate_transport_quic::{client_revocation, sha256_hex};
 use serde_json::json;
 
 use crate::cli::Output;

@@ -5,8 +5,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate::builtin::shell_word;
 use quorate::setup::files::{SECRET_FILE, lock};
+use quorate_storage::shell_word;
 use serde_json::json;
 
 use crate::cli::Output;

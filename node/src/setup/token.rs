@@ -1,9 +1,11 @@
 //! `quorate certs new-token`: makes a token, of which the nodes get only a hash.
 
 use data_encoding::HEXLOWER;
+use quorate::ClusterId;
+use quorate::frame::SessionId;
 use quorate::setup::files::lock;
-use quorate::tls::{Subject, sha256_hex};
-use quorate::{ClusterId, SessionId};
+use quorate::tls::Subject;
+use quorate_transport_quic::sha256_hex;
 use serde_json::json;
 
 use crate::cli::Output;

@@ -2,9 +2,11 @@
 
 use data_encoding::HEXLOWER;
 use quorate::builtin::{
-    self, DataDirInfo, GroupSwitched, SwitchError, SwitchOptions, SwitchReport, shell_word,
+    self, DataDirInfo, GroupSwitched, SwitchError, SwitchOptions, SwitchReport,
 };
-use quorate::{Config, Durability, NodeError};
+use quorate::config::Durability;
+use quorate::{Config, NodeError};
+use quorate_storage::shell_word;
 use serde_json::{Value, json};
 
 use crate::cli::{DriverCommand, Output, SwitchArgs};
@@ -241,7 +243,7 @@ fn next(config: &Config, to: &str) -> String {
     }
     let stays_alone = plug_ins::drivers()
         .capabilities(to)
-        .is_some_and(|it| !it.offers(quorate::Capability::MemberChanges));
+        .is_some_and(|it| !it.offers(quorate::plugin::Capability::MemberChanges));
     if stays_alone || to == QUORUM && config.transport.kind == "none" {
         if config.node.founders.iter().any(|founder| *founder != config.node.id) {
             steps.push("remove the other nodes from `node.founders`".into());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use clap::Args;
-use quorate::shard::JumpClock;
+use quorate_shard::JumpClock;
 
 use crate::exit::Failure;
 use crate::machine::Machine;

@@ -1,7 +1,8 @@
 //! `quorate recover`: continues from one node after the loss of a quorum, or with other outcomes.
 
+use quorate::Config;
 use quorate::builtin::{self, DataDirInfo, SwitchOptions};
-use quorate::{Config, Tolerance};
+use quorate::plugin::Tolerance;
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};

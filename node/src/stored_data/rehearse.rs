@@ -1,7 +1,8 @@
 //! `quorate rehearse`: replays a node's history with this program, without writing.
 
+use quorate::Config;
 use quorate::builtin::{Difference, DifferenceKind, Rehearsal, RehearsalReport, ReplayedFrame};
-use quorate::{Config, Durability};
+use quorate::config::Durability;
 use serde_json::{Value, json};
 
 use crate::cli::{Output, RehearseArgs};

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use quorate::builtin::shell_word;
-use quorate::{Config, Tolerance, builtin};
+use quorate::plugin::Tolerance;
+use quorate::{Config, builtin};
 use quorate_backup::{Repository, RestoreOptions, RestorePoint, Restored};
+use quorate_storage::shell_word;
 use serde_json::{Value, json};
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
-use crate::plug_ins;
-use crate::program;
 use crate::setup::cluster::revoked;
 use crate::stored_data::backup::arguments::RestoreArgs;
 use crate::stored_data::backup::{failure, group_json, groups_text, time};
 use crate::stored_data::jump;
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
+use crate::{plug_ins, program};
 
 pub(crate) async fn run(
     config: Config,

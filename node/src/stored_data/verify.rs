@@ -1,8 +1,9 @@
 //! `quorate verify`: checks every stored record and checkpoint, without writing and without a node.
 
 use data_encoding::HEXLOWER;
+use quorate::Config;
 use quorate::builtin::VerifyReport;
-use quorate::{Config, Durability};
+use quorate::config::Durability;
 use serde_json::{Value, json};
 
 use crate::cli::Output;

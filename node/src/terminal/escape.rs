@@ -1,6 +1,6 @@
 //! Keeps text that others wrote from acting on a terminal, a log or a shell.
 
-use quorate::builtin::shell_word;
+use quorate_storage::shell_word;
 
 /// Escapes backslashes, control characters and invalid UTF-8, so that a record is always one line.
 pub(crate) fn escaped(bytes: impl AsRef<[u8]>) -> String {

@@ -4,11 +4,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use quorate::config::BackupConfig;
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::{
-    Accepted, BackupConfig, Batch, Bytes, CheckpointPairs, CheckpointReader, Client, ClientConfig,
-    Config, Cursor, ErrorKind, Handler, HandlerError, Node, Outcomes, Pair, RestoreError, Scope,
-    Session, ShardKey, StateMachine, builtin, kv,
+    Accepted, Batch, Bytes, CheckpointPairs, CheckpointReader, Client, ClientConfig, Config,
+    Cursor, ErrorKind, Handler, HandlerError, Node, Outcomes, Pair, RestoreError, Scope, Session,
+    ShardKey, StateMachine, builtin, kv,
 };
 use quorate_backup::{BackupOptions, Repository, RestoreOptions, Schedule};
 use quorate_conformance::until_async;
@@ -152,9 +153,9 @@ async fn stock_command_shows_changes_and_backs_up_the_cluster() {
     let (cluster, seen) = (Cluster::new(3, "raft").with_patient_client(), Seen::default());
     let mut nodes = serve_all(&cluster, &seen).await;
     assert_eq!(count(&nodes[0].session().unwrap(), "own").await, 1);
-    nodes[0].report_problem(quorate::ProblemKind::BackupFailing, Some("no tape".into()));
+    nodes[0].report_problem(quorate::status::ProblemKind::BackupFailing, Some("no tape".into()));
     cluster.run_until(&["status"], |status| status.out.contains("no tape"));
-    nodes[0].report_problem(quorate::ProblemKind::BackupFailing, None);
+    nodes[0].report_problem(quorate::status::ProblemKind::BackupFailing, None);
 
     let named = format!("n4={}", free_addresses(1)[0]);
     assert_eq!(cluster.place.run_bare(&["init-node", &named, "--authority", "cluster"]).code, 0);

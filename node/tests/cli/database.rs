@@ -11,10 +11,9 @@ use std::task::{self, Waker};
 use std::time::Duration;
 
 use quorate::database::{Context, Database, Handle, Machine, Pair, Result, Snapshot};
-use quorate::plugin::BackendExt as _;
+use quorate::plugin::{BackendExt as _, BackupRequest};
 use quorate::{
-    BackupRequest, Bytes, Client, ClientConfig, Config, Consistency, ErrorKind, Health, Node,
-    NodeError, ShardKey,
+    Bytes, Client, ClientConfig, Config, Consistency, ErrorKind, Health, Node, NodeError, ShardKey,
 };
 use quorate_backup::{BackupOptions, Repository, RestoreOptions};
 use quorate_conformance::database::{Redb, RedbCommand, RedbQuery};
@@ -477,10 +476,8 @@ async fn flipped_bit_in_a_record_stops_the_start() {
 
 #[tokio::test]
 async fn wrapper_of_a_database_is_refused_if_it_has_state() {
-    use quorate::{
-        Batch, CheckpointPairs, CheckpointReader, DatabaseHooks, Outcomes, RestoreError,
-        StateMachine,
-    };
+    use quorate::plugin::DatabaseHooks;
+    use quorate::{Batch, CheckpointPairs, CheckpointReader, Outcomes, RestoreError, StateMachine};
 
     #[derive(Debug)]
     struct Wrapper(Machine<Store>, Option<Pair>);

@@ -1,6 +1,6 @@
 //! What a terminal gets: progress, and no control characters that others wrote.
 
-use quorate::builtin::shell_word;
+use quorate_storage::shell_word;
 
 use crate::common::installed::skips_without;
 use crate::common::{Ended, TestDir};

@@ -11,9 +11,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use quorate_node::clap::{self, Subcommand};
+use quorate_node::quorate::plugin::Transport;
 use quorate_node::quorate::state::{Context, Replicated};
 use quorate_node::quorate::testing::MemoryHub;
-use quorate_node::quorate::{LogTime, NodeId, ShardKey, Transport, TransportKind, builtin};
+use quorate_node::quorate::{LogTime, NodeId, ShardKey, TransportKind, builtin};
 use quorate_node::{App, Invocation};
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,10 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use quorate::ShardKey;
 use quorate::certificate::{Certificate, FaultModel, Genesis, Scheme, SigningKey, audit_history};
 use quorate::kv::Op;
-use quorate::{Role, ShardKey};
+use quorate::status::Role;
 use quorate_conformance::budget;
 use rustix::process::Signal;
 

@@ -32,7 +32,6 @@ impl Position {
     }
 
     /// Parses the form in which a position is displayed.
-    #[doc(hidden)]
     pub fn from_text(text: &str) -> Option<Self> {
         let (group, rest) = text.strip_prefix('g')?.split_once('/')?;
         let (epoch, rest) = rest.split_once('/')?;

@@ -109,7 +109,6 @@ fn is_zero(number: &u32) -> bool {
 impl Status {
     /// Returns how long a poller should wait before it fetches the status again. The pause grows
     /// with the number of groups, so that polling takes a constant share of the CPU.
-    #[doc(hidden)]
     pub fn poll_pause(&self) -> Duration {
         Duration::from_micros(100) * u32::try_from(self.groups.len()).unwrap_or(u32::MAX)
     }
@@ -249,11 +248,9 @@ pub struct GroupStatus {
     #[serde(skip)]
     pub timeline: Timeline,
     /// The panic or tie at which the group has halted. A node reports it among its problems.
-    #[doc(hidden)]
     #[serde(skip)]
     pub halt: Option<String>,
     /// How the state differs from that of a peer. A node reports it among its problems.
-    #[doc(hidden)]
     #[serde(skip)]
     pub difference: Option<String>,
     /// What the engine knows about this node's place in the group.

@@ -42,7 +42,6 @@ impl Attempt {
 
     /// Replaces the payload with another encoding of the same request. The frame keeps its id, so a
     /// group applies at most one of the encodings, and resuming returns the decision on that one.
-    #[doc(hidden)]
     #[must_use]
     pub fn reencoded(mut self, payload: Bytes) -> Self {
         let earlier = std::mem::replace(&mut self.frame.payload, payload);

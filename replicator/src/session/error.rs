@@ -56,7 +56,6 @@ impl SessionError {
     }
 
     /// Returns the attempt of a write that may still be applied, if it can be resumed.
-    #[doc(hidden)]
     pub fn unresolved(&self) -> Option<Attempt> {
         let Self::Unknown { attempt, error } = self else { return None };
         (*error != Some(ProposeError::SessionEnded)).then(|| Attempt::clone(attempt))
@@ -64,7 +63,6 @@ impl SessionError {
 
     /// Returns whether the write may succeed after a pause. The caller must resume it if it is
     /// [unresolved](Self::unresolved).
-    #[doc(hidden)]
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unknown { error: None, .. } => true,

@@ -7,6 +7,7 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// Why a text is not `HOST:PORT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe them")]
 pub enum AddressError {
     #[error("it has no port")]
     NoPort,

@@ -53,7 +53,6 @@ mod tests {
 }
 
 /// The prefix of a revocation that covers all keys of a client. Access policies store this text.
-#[doc(hidden)]
 pub const REVOKED_CLIENT: &str = "all keys of client ";
 
 /// The prefix of a revocation that names a key by its id, and applies only if the key belongs to a

@@ -2,7 +2,6 @@
 
 /// Marks the site of a deliberate bug. Expands to nothing, except in the build of
 /// `tests/planted/run`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! planted {
     ($($hook:tt)*) => {

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use quorate::{BackupChunk, BackupPart, GroupId};
+use quorate::GroupId;
+use quorate::plugin::{BackupChunk, BackupPart};
 use serde::{Deserialize, Serialize};
 
 use crate::error::BackupError;

@@ -3,7 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use quorate::{BackupHead, BackupRequest, BackupSource, Consistency, Replicator};
+use quorate::plugin::{BackupHead, BackupRequest, BackupSource};
+use quorate::{Consistency, Replicator};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::chunks::{self, ChunkEntry, ChunkHash, TRANSFERS_MAX};

@@ -1,6 +1,8 @@
 //! The errors of backups and restores.
 
-use quorate::{BackupSourceError, ErrorKind, NodeError, into_error};
+use quorate::plugin::BackupSourceError;
+use quorate::{ErrorKind, NodeError};
+use quorate_replicator::into_error;
 
 use crate::objects::StoreError;
 

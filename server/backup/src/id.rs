@@ -18,7 +18,7 @@ pub struct BackupId {
 #[non_exhaustive]
 pub struct BackupIdError;
 
-quorate::into_error!(BackupIdError, Invalid);
+quorate_replicator::into_error!(BackupIdError, Invalid);
 
 impl BackupId {
     /// Returns the id of an encoded manifest.

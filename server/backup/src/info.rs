@@ -2,7 +2,8 @@
 
 use std::time::SystemTime;
 
-use quorate::{BackupHead, Timeline};
+use quorate::plugin::BackupHead;
+use quorate::status::Timeline;
 
 use crate::id::BackupId;
 

@@ -60,7 +60,7 @@ impl<'a> Lease<'a> {
         repository: &'a Repository,
         kind: &str,
     ) -> Result<Self, BackupError> {
-        let random = quorate::SessionId::random().map_err(quorate::NodeError::Random)?;
+        let random = quorate::frame::SessionId::random().map_err(quorate::NodeError::Random)?;
         let name = format!("{FOLDER}/{kind}{:032x}", u128::from_be_bytes(random.bytes()));
         let renewed = (SystemTime::now(), Instant::now());
         repository.leases().insert(name.clone());

@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate::limits::GROUPS_MAX;
-use quorate::{BackupHead, BackupPart, BackupSource, Timeline};
+use quorate::plugin::{BackupHead, BackupPart, BackupSource};
+use quorate::status::Timeline;
 use serde::{Deserialize, Serialize};
 
 use crate::chunks::ChunkEntry;

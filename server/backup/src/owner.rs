@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use quorate::{BackupSource, ClusterId, TimelineId};
+use quorate::ClusterId;
+use quorate::plugin::BackupSource;
+use quorate::status::TimelineId;
 
 use crate::error::BackupError;
 use crate::info::BackupInfo;

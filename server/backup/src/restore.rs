@@ -8,9 +8,9 @@ use std::time::SystemTime;
 use futures_util::TryStreamExt as _;
 use humantime::format_rfc3339_millis;
 use quorate::builtin::{self, MomentFilter, RestoreInput, RestoreReport};
+use quorate::plugin::{BackupChunk, BackupPart};
 use quorate::{
-    BackupChunk, BackupPart, ClusterId, Config, Drivers, GroupId, LogTime, NodeError, OpenError,
-    Origin, StateMachine,
+    ClusterId, Config, Drivers, GroupId, LogTime, NodeError, OpenError, Origin, StateMachine,
 };
 use tokio::sync::mpsc;
 

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::{
-    BackupConfig, BackupMetrics, BackupRequest, BackupSourceError, Consistency, Node, ProblemKind,
-};
+use quorate::config::BackupConfig;
+use quorate::plugin::{BackupRequest, BackupSourceError};
+use quorate::status::{BackupMetrics, ProblemKind};
+use quorate::{Consistency, Node};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

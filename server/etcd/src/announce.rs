@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate::{EtcdConfig, HttpTls, NodeId, ShardKey};
+use quorate::config::EtcdConfig;
+use quorate::{HttpTls, NodeId, ShardKey};
 use tonic::{Code, Status};
 
 use crate::messages::{PutRequest, RangeRequest};

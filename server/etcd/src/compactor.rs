@@ -8,7 +8,7 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quorate::etcd::protocol;
+use quorate_services::etcd::protocol;
 use tonic::Status;
 
 use crate::errors::{COMPACTED, DENIED};

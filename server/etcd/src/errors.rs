@@ -1,10 +1,11 @@
 //! The errors of etcd. Its clients recognise them by their code and their exact text.
 
 use quorate::access::DenialKind;
-use quorate::etcd::protocol::Failure;
+use quorate::error::{ProposeError, ReadError};
 use quorate::kv::{KvError, KvReadError};
 use quorate::shard::Refusal;
-use quorate::{ErrorKind, ProposeError, ReadError, SessionError};
+use quorate::{ErrorKind, SessionError};
+use quorate_services::etcd::protocol::Failure;
 use tonic::Code::{self, *};
 use tonic::Status;
 

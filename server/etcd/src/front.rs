@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
-use quorate::account::{Holder, Share};
 use quorate::{HttpTls, Kv};
+use quorate_client::account::{Holder, Share};
 use quorate_http::axum::extract::Request;
 use quorate_http::axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use quorate_http::axum::http::request::Parts;
@@ -68,7 +68,7 @@ pub(crate) struct Front {
 impl Front {
     pub(crate) fn new(
         shared: Arc<Shared>,
-        http: &quorate::HttpConfig,
+        http: &quorate::config::HttpConfig,
         kv: Kv,
         client: Option<String>,
     ) -> Self {

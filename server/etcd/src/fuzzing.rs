@@ -2,9 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
-use quorate::etcd::limits::LIST_MAX;
-use quorate::etcd::protocol::TXN;
 use quorate::shard::envelope;
+use quorate_services::etcd::limits::LIST_MAX;
+use quorate_services::etcd::protocol::TXN;
 
 use crate::json::Json;
 use crate::messages::{Authenticate, LeaseGrant, Proclaim, TxnRequest, WatchRequest};

@@ -66,7 +66,7 @@ impl GatewayError {
     }
 }
 
-quorate::into_error!(GatewayError);
+quorate_replicator::into_error!(GatewayError);
 
 impl From<ServerError> for GatewayError {
     fn from(error: ServerError) -> Self {

@@ -15,8 +15,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::etcd::protocol::KeyValue;
 use quorate::{Kv, ShardKey};
+use quorate_services::etcd::protocol::KeyValue;
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub use connection::SourceOptions;

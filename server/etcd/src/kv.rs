@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate::etcd::protocol::{self, Done, Step, Txn};
 use quorate::limits::FRAME_BYTES_MAX;
 use quorate::shard::envelope;
+use quorate_services::etcd::protocol::{self, Done, Step, Txn};
 use serde_bytes::Bytes as ByteString;
 use tokio::time::{Instant, sleep};
 use tonic::Status;

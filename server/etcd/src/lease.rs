@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quorate::etcd::limits::RENEWALS_MAX;
-use quorate::etcd::protocol;
+use quorate_services::etcd::limits::RENEWALS_MAX;
+use quorate_services::etcd::protocol;
 use tonic::Status;
 
 use crate::errors;

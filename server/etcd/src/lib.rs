@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The *gateway* keeps no data. It turns each request into the operations and queries of
-//! [`quorate::etcd`], with the rights of the request's principal.
+//! [`quorate_services::etcd`], with the rights of the request's principal.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -30,11 +30,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-#[doc(hidden)]
 pub mod fuzzing;
-#[doc(hidden)]
 pub mod import;
-#[doc(hidden)]
 pub mod messages;
 
 mod announce;

@@ -1,7 +1,8 @@
 //! The services Maintenance and Cluster, as far as clients need them to find and check a server.
 
 use bytes::Bytes;
-use quorate::{Consistency, GroupStatus, Health, NodeId};
+use quorate::status::GroupStatus;
+use quorate::{Consistency, Health, NodeId};
 use tonic::Status;
 
 use crate::messages::{

@@ -5,7 +5,7 @@
 #![allow(missing_docs, reason = "etcd documents them")]
 
 use bytes::Bytes;
-use quorate::etcd::protocol;
+use quorate_services::etcd::protocol;
 
 use crate::json::{Json, NO_NAMES, Names, ObjectReader, ObjectWriter};
 use crate::schema::messages;

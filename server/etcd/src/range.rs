@@ -3,7 +3,7 @@
 mod overtaken;
 mod pages;
 
-use quorate::account::Share;
+use quorate_client::account::Share;
 use tonic::Status;
 
 use self::pages::gather;

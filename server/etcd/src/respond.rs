@@ -7,7 +7,7 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Message;
-use quorate::account::Share;
+use quorate_client::account::Share;
 use quorate_http::axum::body::Body;
 use quorate_http::axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use quorate_http::axum::http::{HeaderMap, StatusCode};

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::shard::access::READ_REVOCATIONS;
-use quorate::shard::kv::{Kv, ReadOptions};
-use quorate::{LifeCycle, ShardKey, Stage};
+use quorate::ShardKey;
+use quorate::kv::{Kv, ReadOptions};
+use quorate_client::{LifeCycle, Stage};
 use quorate_http::Guard;
+use quorate_shard::READ_REVOCATIONS;
 use tokio::sync::watch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

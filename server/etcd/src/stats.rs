@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use quorate::Measurement;
+use quorate::status::Measurement;
 use tonic::Code;
 
 /// The names of gRPC's codes, by number.

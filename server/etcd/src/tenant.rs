@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate::access::Right;
-use quorate::account::{Account, Share};
-use quorate::etcd::protocol::{self, Failure, Summary};
+use quorate::config::EtcdConfig;
 use quorate::kv::{KvError, ReadOptions};
+use quorate::plugin::Authorizer;
 use quorate::shard::Refusal;
-use quorate::{Authorizer, ClusterId, EtcdConfig, Kv, Node, ProblemKind, ShardKey};
+use quorate::status::ProblemKind;
+use quorate::{ClusterId, Kv, Node, ShardKey};
+use quorate_client::account::{Account, Share};
+use quorate_services::etcd::protocol::{self, Failure, Summary};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};

@@ -5,8 +5,8 @@ use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate::etcd::limits::{DEPTH_MAX, KEY_BYTES_MAX};
-use quorate::etcd::protocol::{self, Done, KeyRange, Put, Step, Target, Txn};
+use quorate_services::etcd::limits::{DEPTH_MAX, KEY_BYTES_MAX};
+use quorate_services::etcd::protocol::{self, Done, KeyRange, Put, Step, Target, Txn};
 use tonic::Status;
 
 use crate::errors::{

@@ -5,9 +5,10 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate::etcd::protocol::{self, Failure, Summary};
 use quorate::kv::{KvReadError, ReadOptions};
-use quorate::{Kv, Node, ProblemKind, ShardKey};
+use quorate::status::ProblemKind;
+use quorate::{Kv, Node, ShardKey};
+use quorate_services::etcd::protocol::{self, Failure, Summary};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use quorate::account::{Holder, Share, Transfer, Transfers};
+use quorate_client::account::{Holder, Share, Transfer, Transfers};
 
 /// Messages are sent in pieces of this size. Each piece that a client takes shows that it has not
 /// stalled.

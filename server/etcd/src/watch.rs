@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::{StreamExt as _, stream};
-use quorate::account::Share;
-use quorate::etcd::limits::KEY_BYTES_MAX;
+use quorate_client::account::Share;
+use quorate_services::etcd::limits::KEY_BYTES_MAX;
 use tokio::sync::Notify;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::{Code, Status};

@@ -23,7 +23,6 @@
 //! 5. A lease never ends early, because it expires in log time.
 
 pub mod limits;
-#[cfg_attr(not(public_api), doc(hidden))]
 pub mod protocol;
 
 mod effort;

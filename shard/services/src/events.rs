@@ -77,7 +77,6 @@
 //! ```
 
 pub mod limits;
-#[cfg_attr(not(public_api), doc(hidden))]
 pub mod protocol;
 
 // The state machine.

@@ -76,7 +76,6 @@
 //! ```
 
 pub mod limits;
-#[cfg_attr(not(public_api), doc(hidden))]
 pub mod protocol;
 
 mod claim;

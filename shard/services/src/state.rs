@@ -19,16 +19,14 @@ mod types;
 mod untyped;
 mod verifier;
 
-#[doc(hidden)]
 pub use activator::Activator;
 pub use commands::{AppliedCommand, Commands};
+pub use database::handle::Link;
+pub use database::queries::{LocalQueries, Queries};
 pub use effects::handler::{Effect, EffectHandler, WithCommand};
-#[doc(hidden)]
 pub use effects::{run_effects, run_effects_until};
 pub use state::State;
 pub use states::States;
 pub use types::Types;
-#[doc(hidden)]
 pub use untyped::Untyped;
-#[doc(hidden)]
 pub use verifier::VERIFIER;

@@ -85,7 +85,6 @@ pub trait Extension: fmt::Debug + Send + Sync + 'static {
 
     /// Returns whether operations of `kind` only extend leases. Such operations have a separate
     /// rate limit, so the result must be the same on all nodes.
-    #[doc(hidden)]
     fn is_renewal(&self, kind: u16) -> bool {
         let _ = kind;
         false

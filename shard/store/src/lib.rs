@@ -130,7 +130,6 @@
 //! ```
 
 pub mod access;
-#[doc(hidden)]
 pub mod effort;
 pub mod envelope;
 pub mod kv;
@@ -151,7 +150,10 @@ mod rows;
 mod shards;
 mod store;
 
+pub use access::published::PolicyObserver;
+pub use access::wire::{READ_REVOCATIONS, is_revocations_query};
 pub use builder::ShardsBuilder;
+pub use client::kv::server_queries::answer_query;
 pub use cold::limits::ColdLimits;
 pub use envelope::refusal::Refusal;
 pub use extension::context::{NewRow, ShardContext, Update};
@@ -162,17 +164,15 @@ pub use group::state_limit::StateLimit;
 pub use kv::Kv;
 pub use limits::Limits;
 pub use machine::ShardMachine;
-#[doc(hidden)]
 pub use machine::guards::Guards;
 pub use machine::outcome::Outcome;
 pub use rows::row::RowView;
 pub use rows::table::Table;
-pub use shards::Shards;
+pub use shards::{Shards, ShardsInternals};
 pub use store::changes::ChangeView;
 pub use store::scratch::file::ColdFile;
 pub use store::scratch::status::ColdStatus;
 pub use store::shard::ShardView;
-#[doc(hidden)]
 pub use {
     group::group_query::KIND as GROUP_QUERY, group::occupancy::Occupancy,
     group::occupancy::Occupied, shards::survey::is_survey, store::jumps::JumpClock,

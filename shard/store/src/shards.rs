@@ -12,10 +12,9 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_replicator::{Backend, Frame, GroupId, LogTime, Position, ReadError, Route, ShardKey};
 
-use crate::access::{
-    DefaultRules, Policy, PolicyObserver, Published, is_change, is_policy_query,
-    is_revocations_query, operation_of,
-};
+use crate::access::published::PolicyObserver;
+use crate::access::wire::is_revocations_query;
+use crate::access::{DefaultRules, Policy, Published, is_change, is_policy_query, operation_of};
 use crate::cold::cooling::{Cooling, GroupCooling};
 use crate::effort::{Accountant, SLOW_ROWS};
 use crate::envelope;
@@ -211,68 +210,6 @@ impl Shards {
         })
     }
 
-    /// Returns the namespaces that slow work has locked.
-    #[doc(hidden)]
-    pub const fn occupancy(&self) -> &Arc<Occupancy> {
-        &self.occupancy
-    }
-
-    /// Returns whether a query needs a thread of its own.
-    #[doc(hidden)]
-    pub fn is_slow_query(&self, shard: &ShardKey, query: &[u8]) -> bool {
-        let Ok((extension, kind, body)) = self.extensions.of_op(query) else { return false };
-        let Some(effort) = extension.effort() else { return false };
-        let rows = self.read(shard, |view| effort.of_request(kind, body, view));
-        rows.is_ok_and(|rows| rows >= Some(SLOW_ROWS))
-    }
-
-    /// Returns the accountant of the node, which the first call creates.
-    ///
-    /// # Panics
-    ///
-    /// If the first call used another type than `T`.
-    #[doc(hidden)]
-    pub fn accountant<T: Accountant + Default>(&self) -> &T {
-        let accountant: &dyn Any = &**self.accountant.get_or_init(|| Box::<T>::default());
-        accountant.downcast_ref().expect("a node has one accountant")
-    }
-
-    /// Returns whether an operation only extends leases.
-    #[doc(hidden)]
-    pub fn is_renewal(&self, payload: &[u8]) -> bool {
-        self.extensions.is_renewal(operation_of(payload))
-    }
-
-    /// Calls `read` with the value of `T` in a namespace, or with the default if it has none.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`read`](Self::read).
-    ///
-    /// # Panics
-    ///
-    /// If another type is registered under the name of `T`.
-    #[doc(hidden)]
-    pub fn read_value<T: Replicated, R>(
-        &self,
-        shard: &ShardKey,
-        read: impl FnOnce(&T) -> R,
-    ) -> Result<R, ReadError> {
-        self.read_value_in(&*self.world_of(shard)?, shard, read)
-    }
-
-    /// Like [`read_value`](Self::read_value), with the position of the value. The caller must be
-    /// within the read gate.
-    #[doc(hidden)]
-    pub fn read_positioned<T: Replicated, R>(
-        &self,
-        shard: &ShardKey,
-        read: impl FnOnce(&T) -> R,
-    ) -> Result<(Position, R), ReadError> {
-        let world = self.world_of(shard)?;
-        Ok((world.position()?, self.read_value_in(&world, shard, read)?))
-    }
-
     fn read_value_in<T: Replicated, R>(
         &self,
         world: &World,
@@ -291,68 +228,11 @@ impl Shards {
         }))
     }
 
-    /// Returns a message for each value that keeps this node from storing checkpoints.
-    #[doc(hidden)]
-    pub fn unstorable_values(&self) -> Vec<String> {
-        let of_world = |world: &Arc<World>| world.types().unstorable().clone().into_values();
-        self.worlds().iter().flat_map(of_world).collect()
-    }
-
-    /// Describes a size limit that the values of some group exceed.
-    #[doc(hidden)]
-    pub fn oversized_values(&self) -> Option<String> {
-        (0..).map(GroupId::new).zip(self.worlds()).find_map(|(group, world)| {
-            let room = world.bytes_max().saturating_sub(world.bytes());
-            troubles::oversized((group, world.types()), &self.policies.of(group), room)
-        })
-    }
-
-    /// Describes a part of a type whose encoding the nodes cannot rely on.
-    #[doc(hidden)]
-    pub fn unstable_encoding(&self) -> Option<String> {
-        self.worlds().iter().find_map(|world| world.types().unstable.get().cloned())
-    }
-
-    /// Describes an outbox whose effects are held or stuck.
-    #[doc(hidden)]
-    pub fn waiting_effects(&self) -> Option<String> {
-        self.worlds_with_hold()
-            .find_map(|(world, is_held)| troubles::waiting_effects(world.types(), is_held))
-    }
-
-    /// Returns whether these are the [guards](crate::Guards) of a database.
-    #[doc(hidden)]
-    pub fn guards_database(&self) -> bool {
-        self.extensions.database.is_some()
-    }
-
-    /// Returns whether `T` is the type that is registered under its name.
-    #[doc(hidden)]
-    pub fn is_registered<T: Replicated>(&self) -> bool {
-        self.registry().get(T::NAME).is_ok_and(|own| own.id == TypeId::of::<T>())
-    }
-
-    /// Returns the codecs of a registered type.
-    #[doc(hidden)]
-    pub fn codecs(&self, name: &str) -> Option<&Codecs> {
-        self.registry().get(name).ok().map(|own| &own.codecs)
-    }
-
     /// Returns the status of each [replicated type](crate::state) in each group, as applied on this
     /// node.
     pub fn types(&self) -> Vec<TypeStatus> {
         let groups = (0..).zip(self.worlds()).map(|(number, _)| GroupId::new(number));
         groups.flat_map(|group| self.types_of(group)).collect()
-    }
-
-    /// Returns the status of each type in one group.
-    #[doc(hidden)]
-    pub fn types_of(&self, group: GroupId) -> Vec<TypeStatus> {
-        let worlds = self.worlds.read();
-        let of_world = |world: &Arc<World>| {
-            of_group(group, world.types(), self.registry(), self.guards_database())
-        };
-        worlds.get(group.number() as usize).map(of_world).unwrap_or_default()
     }
 
     /// Estimates the present log time of a namespace. `node` is the backend of this node.
@@ -543,12 +423,6 @@ impl Shards {
         self.policies.all()
     }
 
-    /// Sets the only observer of the policies, before the node opens.
-    #[doc(hidden)]
-    pub fn observe_policies(&self, observer: Arc<dyn PolicyObserver>) {
-        self.policies.observer.get_or_init(|| observer);
-    }
-
     /// Adds the next group's `World` and returns its index.
     pub(crate) fn add(&self, world: Arc<World>) -> usize {
         let mut worlds = self.worlds.write();
@@ -624,6 +498,159 @@ const fn owner(route: Route) -> Option<GroupId> {
     match route {
         Route::Settled(group) | Route::Moving { from: group, .. } => Some(group),
         Route::Behind(_) => None,
+    }
+}
+
+/// The methods of [`Shards`] that only the other crates of quorate call.
+pub trait ShardsInternals {
+    /// Returns the namespaces that slow work has locked.
+    fn occupancy(&self) -> &Arc<Occupancy>;
+
+    /// Returns whether a query needs a thread of its own.
+    fn is_slow_query(&self, shard: &ShardKey, query: &[u8]) -> bool;
+
+    /// Returns the accountant of the node, which the first call creates.
+    ///
+    /// # Panics
+    ///
+    /// If the first call used another type than `T`.
+    fn accountant<T: Accountant + Default>(&self) -> &T;
+
+    /// Returns whether an operation only extends leases.
+    fn is_renewal(&self, payload: &[u8]) -> bool;
+
+    /// Calls `read` with the value of `T` in a namespace, or with the default if it has none.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`read`](Self::read).
+    ///
+    /// # Panics
+    ///
+    /// If another type is registered under the name of `T`.
+    fn read_value<T: Replicated, R>(
+        &self,
+        shard: &ShardKey,
+        read: impl FnOnce(&T) -> R,
+    ) -> Result<R, ReadError>;
+
+    /// Like [`read_value`](Self::read_value), with the position of the value. The caller must be
+    /// within the read gate.
+    fn read_positioned<T: Replicated, R>(
+        &self,
+        shard: &ShardKey,
+        read: impl FnOnce(&T) -> R,
+    ) -> Result<(Position, R), ReadError>;
+
+    /// Returns a message for each value that keeps this node from storing checkpoints.
+    fn unstorable_values(&self) -> Vec<String>;
+
+    /// Describes a size limit that the values of some group exceed.
+    fn oversized_values(&self) -> Option<String>;
+
+    /// Describes a part of a type whose encoding the nodes cannot rely on.
+    fn unstable_encoding(&self) -> Option<String>;
+
+    /// Describes an outbox whose effects are held or stuck.
+    fn waiting_effects(&self) -> Option<String>;
+
+    /// Returns whether these are the [guards](crate::Guards) of a database.
+    fn guards_database(&self) -> bool;
+
+    /// Returns whether `T` is the type that is registered under its name.
+    fn is_registered<T: Replicated>(&self) -> bool;
+
+    /// Returns the codecs of a registered type.
+    fn codecs(&self, name: &str) -> Option<&Codecs>;
+
+    /// Returns the status of each type in one group.
+    fn types_of(&self, group: GroupId) -> Vec<TypeStatus>;
+
+    /// Sets the only observer of the policies, before the node opens.
+    fn observe_policies(&self, observer: Arc<dyn PolicyObserver>);
+}
+
+impl ShardsInternals for Shards {
+    fn occupancy(&self) -> &Arc<Occupancy> {
+        &self.occupancy
+    }
+
+    fn is_slow_query(&self, shard: &ShardKey, query: &[u8]) -> bool {
+        let Ok((extension, kind, body)) = self.extensions.of_op(query) else { return false };
+        let Some(effort) = extension.effort() else { return false };
+        let rows = self.read(shard, |view| effort.of_request(kind, body, view));
+        rows.is_ok_and(|rows| rows >= Some(SLOW_ROWS))
+    }
+
+    fn accountant<T: Accountant + Default>(&self) -> &T {
+        let accountant: &dyn Any = &**self.accountant.get_or_init(|| Box::<T>::default());
+        accountant.downcast_ref().expect("a node has one accountant")
+    }
+
+    fn is_renewal(&self, payload: &[u8]) -> bool {
+        self.extensions.is_renewal(operation_of(payload))
+    }
+
+    fn read_value<T: Replicated, R>(
+        &self,
+        shard: &ShardKey,
+        read: impl FnOnce(&T) -> R,
+    ) -> Result<R, ReadError> {
+        self.read_value_in(&*self.world_of(shard)?, shard, read)
+    }
+
+    fn read_positioned<T: Replicated, R>(
+        &self,
+        shard: &ShardKey,
+        read: impl FnOnce(&T) -> R,
+    ) -> Result<(Position, R), ReadError> {
+        let world = self.world_of(shard)?;
+        Ok((world.position()?, self.read_value_in(&world, shard, read)?))
+    }
+
+    fn unstorable_values(&self) -> Vec<String> {
+        let of_world = |world: &Arc<World>| world.types().unstorable().clone().into_values();
+        self.worlds().iter().flat_map(of_world).collect()
+    }
+
+    fn oversized_values(&self) -> Option<String> {
+        (0..).map(GroupId::new).zip(self.worlds()).find_map(|(group, world)| {
+            let room = world.bytes_max().saturating_sub(world.bytes());
+            troubles::oversized((group, world.types()), &self.policies.of(group), room)
+        })
+    }
+
+    fn unstable_encoding(&self) -> Option<String> {
+        self.worlds().iter().find_map(|world| world.types().unstable.get().cloned())
+    }
+
+    fn waiting_effects(&self) -> Option<String> {
+        self.worlds_with_hold()
+            .find_map(|(world, is_held)| troubles::waiting_effects(world.types(), is_held))
+    }
+
+    fn guards_database(&self) -> bool {
+        self.extensions.database.is_some()
+    }
+
+    fn is_registered<T: Replicated>(&self) -> bool {
+        self.registry().get(T::NAME).is_ok_and(|own| own.id == TypeId::of::<T>())
+    }
+
+    fn codecs(&self, name: &str) -> Option<&Codecs> {
+        self.registry().get(name).ok().map(|own| &own.codecs)
+    }
+
+    fn types_of(&self, group: GroupId) -> Vec<TypeStatus> {
+        let worlds = self.worlds.read();
+        let of_world = |world: &Arc<World>| {
+            of_group(group, world.types(), self.registry(), self.guards_database())
+        };
+        worlds.get(group.number() as usize).map(of_world).unwrap_or_default()
+    }
+
+    fn observe_policies(&self, observer: Arc<dyn PolicyObserver>) {
+        self.policies.observer.get_or_init(|| observer);
     }
 }
 

@@ -14,7 +14,6 @@ mod transactions;
 
 pub use crashes::*;
 pub use factory::DatabaseFactory;
-#[doc(hidden)]
 pub use on_redb::{Redb, RedbCommand, RedbQuery};
 #[doc(no_inline)]
 pub use quorate_storage::{Disk, DiskFile, OpenMode, SimDisk};

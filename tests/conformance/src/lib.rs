@@ -34,7 +34,7 @@
 pub mod database;
 pub mod engine;
 pub mod fake;
-#[doc(hidden)]
+#[allow(missing_docs, reason = "only the tests of the built-in drivers use it")]
 pub mod harness;
 pub mod linearizable;
 pub mod replicator;
@@ -52,7 +52,6 @@ pub use database::DatabaseFactory;
 pub use engine::EngineFactory;
 pub use eventually::{until, until_async};
 pub use replicator::{Cluster, MachineMaker, ReplicatorFactory};
-#[doc(hidden)]
 pub use skip::skip;
 pub use sources::each_source;
 pub use transport::{Network, TransportFactory};

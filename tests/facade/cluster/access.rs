@@ -6,11 +6,13 @@ use std::sync::Arc;
 use quorate::access::{
     Access, AccessError, Attributed, Caller, DenialKind, Limit, Pattern, Policy, ROOT, Right,
 };
+use quorate::error::ProposeError;
+use quorate::frame::SessionId;
 use quorate::kv::{KvError, Op, PutOptions};
 use quorate::plugin::{Backend, BackendExt as _};
 use quorate::{
-    Accepted, Bytes, Cursor, Decision, Frame, FrameId, Handler, HandlerError, Kv, Node,
-    ProposeError, Rejection, Reply, Scope, Session, SessionId, ShardKey,
+    Accepted, Bytes, Cursor, Decision, Frame, FrameId, Handler, HandlerError, Kv, Node, Rejection,
+    Reply, Scope, Session, ShardKey,
 };
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
@@ -291,7 +293,7 @@ async fn node_that_missed_a_revocation_proposes_nothing_for_its_clients() {
     cluster.hub().disconnect(id(nodes[2]));
     let revoke = |policy: &mut Policy| policy.revoke_key(&"0".repeat(64), "bob");
     nodes[0].access().change(revoke, MINUTE).await.unwrap();
-    tokio::time::sleep(quorate::account::WRITE_LEASE).await;
+    tokio::time::sleep(quorate_client::account::WRITE_LEASE).await;
     let reconnect = async {
         tokio::task::yield_now().await;
         cluster.hub().reconnect(id(nodes[2]));

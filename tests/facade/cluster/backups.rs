@@ -1,8 +1,9 @@
 //! A backup waits for a node that is starting.
 
 use quorate::kv::PutOptions;
+use quorate::plugin::BackupRequest;
 use quorate::testing::Cluster;
-use quorate::{BackupRequest, Consistency, NodeId};
+use quorate::{Consistency, NodeId};
 
 use super::{MINUTE, put, start};
 

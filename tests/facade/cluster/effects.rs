@@ -219,7 +219,8 @@ async fn discard_ends_a_handler_call_that_hangs() {
         for booked in [1, 2] {
             desk(node).propose(Command::Book(1)).await.unwrap();
             assert_eq!(timeout(MINUTE, begun.recv()).await.unwrap(), Some(booked));
-            let value = quorate::state::Untyped::new(node.kv().clone(), &shard(), Desk::NAME);
+            let value =
+                quorate_services::state::Untyped::new(node.kv().clone(), &shard(), Desk::NAME);
             assert_eq!(value.discard_effects().await.unwrap(), 1);
         }
     };

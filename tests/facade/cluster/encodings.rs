@@ -5,17 +5,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate::database::{Handle, Link, Machine, Queries};
+use quorate::database::{Handle, Machine};
+use quorate::error::{ProposeError, ReadError};
+use quorate::frame::FrameRole;
 use quorate::kv::ReadOptions;
 use quorate::plugin::Backend;
 use quorate::state::{Context, Replicated, State};
 use quorate::{
-    Bytes, Config, Decision, ErrorKind, Frame, FrameRole, Kv, Node, NodeBuilder, ProposeError,
-    ReadError, Session, ShardKey,
+    Bytes, Config, Decision, ErrorKind, Frame, Kv, Node, NodeBuilder, Session, ShardKey,
 };
 use quorate_conformance::database::{Redb, RedbCommand};
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_replicator::support::own_disk::Answer;
+use quorate_services::state::{Link, Queries};
 use serde::{Deserialize, Serialize};
 
 use super::{MINUTE, shard};

@@ -1,6 +1,6 @@
 //! A node that waits to be added, to the cluster or to a new group.
 
-use quorate::ReadError;
+use quorate::error::ReadError;
 use quorate::kv::{KvReadError, OrgReadOptions, PutOptions, ReadOptions};
 
 use super::{add, has_key, id, nodes, put, raft, shard};

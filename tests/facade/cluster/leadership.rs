@@ -1,7 +1,8 @@
 //! `Node::watch_leadership`.
 
+use quorate::status::{Leadership, LeadershipWatch};
 use quorate::testing::MemoryHub;
-use quorate::{GroupId, Leadership, LeadershipWatch, NodeId};
+use quorate::{GroupId, NodeId};
 use tokio::time::timeout;
 
 use super::{GROUP, MINUTE, id, nodes, open, raft};

@@ -6,11 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Barrier, LazyLock};
 use std::time::Duration;
 
+use quorate::plugin::BackupRequest;
 use quorate::state::{Context, IdempotencyKey, Map, Queries, Query, Replicated, State};
 use quorate::testing::{Cluster, MemoryHub};
-use quorate::{
-    BackupRequest, Config, Consistency, ErrorKind, Health, Node, NodeBuilder, NodeId, ShardKey,
-};
+use quorate::{Config, Consistency, ErrorKind, Health, Node, NodeBuilder, NodeId, ShardKey};
 use quorate_conformance::until;
 use serde::{Deserialize, Serialize};
 

@@ -7,9 +7,11 @@ use fastrand::Rng;
 use hashlink::{LinkedHashMap, LinkedHashSet};
 use indexmap::{IndexMap, IndexSet};
 use quorate::NodeId;
-use quorate::state::{Context, Emits, Map, Replicated, Untyped, wire};
+use quorate::state::{Context, Emits, Map, Replicated};
 use quorate::testing::Cluster;
 use quorate_conformance::budget;
+use quorate_services::state::Untyped;
+use quorate_shard::state::wire;
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 

@@ -5,16 +5,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use quorate::error::{ProposeError, ReadError};
 use quorate::kv::{
     Changes, Got, KvReadError, NamespacePage, OrgPage, OrgReadOptions, Page, ReadOptions, Reads,
     Scan, WaitingQuery,
 };
 use quorate::plugin::Backend;
 use quorate::shard::envelope;
-use quorate::state::wire;
 use quorate::testing::Cluster;
-use quorate::{Bytes, Decision, Frame, Kv, ProposeError, ReadError, Session, ShardKey};
+use quorate::{Bytes, Decision, Frame, Kv, Session, ShardKey};
 use quorate_conformance::fake::{FakeReplicator, Script};
+use quorate_shard::state::wire;
 use tokio::time::{sleep, timeout};
 
 /// Leads a client to an old cluster, and later to an empty one.

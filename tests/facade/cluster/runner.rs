@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use quorate::access::{Limit, Pattern, Policy};
 use quorate::lock::{LockOptions, Locks};
-use quorate::state::{
-    Context, Effect, EffectHandler, Emits, Replicated, State, Untyped, WithCommand, wire,
-};
+use quorate::state::{Context, Effect, EffectHandler, Emits, Replicated, State, WithCommand};
 use quorate::testing::Cluster;
 use quorate::{Cursor, ErrorKind, GroupId, Kv, Node, ShardKey};
+use quorate_services::state::Untyped;
+use quorate_shard::state::wire;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};

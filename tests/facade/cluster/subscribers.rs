@@ -4,13 +4,12 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use quorate::error::WaitError;
 use quorate::kv::Op;
 use quorate::state::{Context, Replicated};
 use quorate::testing::Cluster;
-
 use quorate::{
     Cursor, Decision, ErrorKind, GroupId, Node, Position, ReplicatorExt as _, Scope, ShardKey,
-    WaitError,
 };
 use quorate_conformance::until;
 use tokio::time::sleep;

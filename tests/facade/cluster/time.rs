@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use quorate::frame::CalendarTime;
 use quorate::kv::{PutOptions, ReadOptions};
+use quorate::plugin::Clock;
 use quorate::testing::{Cluster, TokioClock};
-use quorate::{CalendarTime, Clock, Consistency, NodeId, ShardKey};
+use quorate::{Consistency, NodeId, ShardKey};
 use quorate_driver_api::batch_date;
 use tokio::time::{Instant, sleep};
 

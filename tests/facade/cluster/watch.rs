@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::error::ReadError;
 use quorate::kv::{KvReadError, PutOptions, Transaction, TransactionOp};
 use quorate::testing::TokioClock;
 use quorate::watch::{Watch, WatchCursor, WatchError, WatchEvent, WatchOptions};
-use quorate::{Config, Node, NodeBuilder, ReadError};
+use quorate::{Config, Node, NodeBuilder};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MINUTE, id, nodes, put, raft, shard};

@@ -5,7 +5,6 @@ use std::collections::btree_map::IntoIter;
 
 use bytes::Bytes;
 use quorate::builtin;
-use quorate::etcd::protocol as etcd;
 use quorate::events::Place;
 use quorate::events::protocol::{APPEND, FEED, LOAD, SAVE, TRIM};
 use quorate::lock::protocol::{ACQUIRE, LOCKS, RELEASE, RENEW};
@@ -13,6 +12,7 @@ use quorate_replicator::{
     Batch, BatchFrame, CheckpointReader, Frame, FrameId, GroupId, LogTime, Outcomes, Pair,
     RestoreError, SessionId, ShardKey, StateMachine as _,
 };
+use quorate_services::etcd::protocol as etcd;
 use quorate_shard::access::operation_of;
 use quorate_shard::kv::{Compare, Condition, Op, PutOptions, Reply, Transaction, TransactionOp};
 use quorate_shard::state::{Context, Map, Replicated, wire};

@@ -106,7 +106,6 @@ pub use simulation::{Driver, Failure, Simulation};
 
 // The internal API. `run` simulates one seed on a single node, `run_cluster` on a cluster, and
 // `sweep` cuts the power at every disk operation of a small workload.
-#[doc(hidden)]
 pub use {
     cluster::{
         Changed, ClusterReport, Control, Group, QuorumSubject, RaftSubject, Scenario, Subject,
@@ -119,7 +118,6 @@ pub use {
 };
 // Whole nodes, which need tokio's paused time.
 #[cfg(feature = "cli")]
-#[doc(hidden)]
 pub use {
     damage::run_damage,
     frames::run_frames,

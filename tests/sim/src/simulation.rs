@@ -8,6 +8,7 @@ mod program;
 mod replica;
 mod upgrade;
 
+use quorate_shard::{Shards, ShardsBuilder, ShardsInternals as _};
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -16,7 +17,6 @@ use fastrand::Rng;
 use quorate_host_core::catch_panic;
 use quorate_replicator::ShardKey;
 use quorate_shard::state::Replicated;
-use quorate_shard::{Shards, ShardsBuilder};
 
 use self::program::Program;
 use crate::checker::Checker;

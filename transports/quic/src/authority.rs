@@ -52,7 +52,6 @@ impl Authority {
     }
 
     /// Creates the authority that replaces this one, with the same name and a new key.
-    #[doc(hidden)]
     pub fn successor(&self, validity: Validity) -> Result<Self, CredentialError> {
         let (name, key) = (Name::of(&self.der()?)?, new_key()?);
         Ok(Self {

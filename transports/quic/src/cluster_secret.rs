@@ -219,7 +219,6 @@ impl ClusterSecret {
     }
 
     /// Like [`issue`](Self::issue), for a node of this process.
-    #[doc(hidden)]
     pub fn identity(
         &self,
         node: NodeId,

@@ -12,12 +12,11 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 
-use crate::CertificateInfo;
 use crate::authority::Issued;
 use crate::certificate::{self, Certified};
 use crate::pem::{self, certificates};
 use crate::verifier::PeerVerifier;
-use crate::{CredentialError, Secret, Subject, files};
+use crate::{CertificateInfo, CredentialError, Secret, Subject, files};
 
 /// A TLS certificate with its key and its authority.
 ///
@@ -170,7 +169,6 @@ impl Identity {
     }
 
     /// Returns the keys that this identity [refuses](Self::refusing).
-    #[doc(hidden)]
     pub fn revoked(&self) -> &BTreeSet<String> {
         &self.verifier.revoked
     }

@@ -65,7 +65,6 @@ mod files;
 mod foreign;
 mod frame_stream;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
 pub mod fuzzing;
 mod hello;
 mod hint_limit;
@@ -112,10 +111,8 @@ pub use cluster_secret::ClusterSecret;
 pub use config::{NetworkConfig, peer_table};
 pub use credential_error::CredentialError;
 pub use error::NetworkError;
-#[doc(hidden)]
 pub use foreign::ForeignAuthorities;
 pub use identity::{Expiry, Identity};
-#[doc(hidden)]
 pub use introductions::{INTRODUCTION_BYTES_MAX, Introductions};
 pub use lane::{Lane, LaneError, LaneReceiver, LaneSender};
 pub use limits::{CongestionControl, Limits};
@@ -125,7 +122,6 @@ pub use secret::Secret;
 pub use status::{ClientStatus, Direction, NetworkStatus, PeerStatus, Refusal, TransferStatus};
 pub use subject::{CLIENT_NAME_BYTES_MAX, ClientName, Subject, SubjectError};
 pub use transport::NetworkTransport;
-#[doc(hidden)]
 pub use {
     certificate::sha256_hex, names::need_ipv6, renewals::Renewals, revocation::client_revocation,
     status::Refusals,

@@ -25,7 +25,6 @@ fn prefix(name: &str) -> String {
 
 impl Subject {
     /// Returns the time up to which all keys of this client are revoked.
-    #[doc(hidden)]
     pub fn revoked_until(&self, revocations: &BTreeSet<String>) -> Option<SystemTime> {
         let Self::Client { name, .. } = self else { return None };
         let prefix = prefix(name);

@@ -29,7 +29,6 @@ mod driver;
 mod endpoint;
 mod frame;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
 pub mod fuzzing;
 mod mux;
 mod stream;

@@ -248,13 +248,11 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     }
 
     /// Returns the identity, and each later one.
-    #[doc(hidden)]
     pub fn identities(&self) -> watch::Receiver<Arc<Identity>> {
         self.node.identities()
     }
 
     /// Returns the address that this node tries first for each peer, and its own if it knows that.
-    #[doc(hidden)]
     pub fn addresses(&self) -> BTreeMap<NodeId, String> {
         let peers = self.node.peers().into_values();
         let mut addresses: BTreeMap<_, _> = peers.map(|it| (it.id, it.first_address())).collect();
@@ -264,7 +262,6 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     }
 
     /// Like [`add_peer`](Self::add_peer), but makes no peer of a node that is none.
-    #[doc(hidden)]
     pub fn set_address(&self, id: NodeId, address: String) {
         let mut configured = self.configured.lock();
         if configured.insert(id, address.clone()).as_ref() != Some(&address) {
@@ -273,25 +270,21 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     }
 
     /// Runs `task` until it ends or the transport closes.
-    #[doc(hidden)]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.node.spawn(task);
     }
 
     /// Lets `introductions` answer the holders of the cluster's secret.
-    #[doc(hidden)]
     pub fn answer_introductions(&self, introductions: Arc<dyn Introductions>) {
         self.node.set_introductions(introductions);
     }
 
     /// Accepts connections in place of [`receive`](Transport::receive), on a node without peers.
-    #[doc(hidden)]
     pub fn listen(&self) {
         tasks::listen(&self.node);
     }
 
     /// Sends `message` to the holder of the cluster's secret at `address`, and returns its answer.
-    #[doc(hidden)]
     pub async fn introduce(
         &self,
         address: &str,
@@ -308,14 +301,12 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     }
 
     /// Returns whether this node listens on `address` itself, without a NAT in between.
-    #[doc(hidden)]
     pub async fn is_at(&self, address: &str) -> bool {
         resolve::is_local(address, self.node.listens_on).await
     }
 
     /// Returns the address from which this node reaches `address`, with the port that it listens
     /// on.
-    #[doc(hidden)]
     pub async fn address_towards(&self, address: &str) -> Option<SocketAddr> {
         resolve::source(address, self.node.listens_on).await
     }

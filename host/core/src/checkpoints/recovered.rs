@@ -33,7 +33,6 @@ impl RecoveredCheckpoint {
     };
 
     /// Returns a placeholder for a lost state, whose last checkpoint was `newest`.
-    #[doc(hidden)]
     pub fn lost(newest: Option<CheckpointMeta>) -> Self {
         // The core recognises a lost state by these empty fields of the metadata.
         let (position, own) = Default::default();

@@ -17,7 +17,6 @@ use crate::state::apply::Unanswered;
 /// The most batches that one job gets. Those for which it has no time go into the next one.
 const JOB_BATCHES_MAX: usize = 256;
 
-#[doc(hidden)]
 impl<C: Responders> HostCore<C> {
     /// Declares that the shell runs each [`Effects::job`]. Call this before the first turn.
     /// Without it, the state machine does all its work inside turns.
@@ -29,7 +28,6 @@ impl<C: Responders> HostCore<C> {
     }
 
     /// Lets `run` move the application's queries to other threads. Jobs must be enabled.
-    #[doc(hidden)]
     pub fn run_reads_with(&self, run: fn(Read) -> RunningRead) {
         self.jobs.read_gate.iter().for_each(|gate| gate.run_with(run));
     }

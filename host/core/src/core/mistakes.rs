@@ -17,7 +17,6 @@ use crate::job::{MachineJob, Work};
 use crate::state::GroupState;
 use crate::state::skip::Skip;
 
-#[doc(hidden)]
 impl<C: Responders> HostCore<C> {
     /// Passes the stored note, before the first turn. The shell must then store each
     /// [`Effects::note`].

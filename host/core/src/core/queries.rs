@@ -27,7 +27,6 @@ impl<C: Responders> HostCore<C> {
     }
 
     /// Returns whether no frame waits, and the engine has no timer.
-    #[doc(hidden)]
     pub fn is_idle(&self) -> bool {
         self.pool.frames() == 0 && self.engine.wake_at().is_none()
     }

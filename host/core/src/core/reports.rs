@@ -125,7 +125,6 @@ impl<C: Responders> HostCore<C> {
     }
 
     /// Queues the transport's hint that the process of `node` has died.
-    #[doc(hidden)]
     pub fn peer_gone(&mut self, node: NodeId) {
         if !self.is_stopped() {
             self.engine.queue_hint(node);
@@ -142,14 +141,12 @@ impl<C: Responders> HostCore<C> {
     }
 
     /// Reports whether the disk makes this node unfit to lead. Then even an idle leader steps down.
-    #[doc(hidden)]
     pub const fn set_unfit(&mut self, is_unfit: bool) {
         self.admin.is_unfit = is_unfit;
     }
 
     /// Transfers the leadership, if this node has it and `to` can take over without delay. Returns
     /// whether it has begun that.
-    #[doc(hidden)]
     pub fn pass_leadership(&mut self, to: NodeId) -> bool {
         let passes = self.status.leads_others() && self.status.is_ready_successor(to);
         if passes {

@@ -220,7 +220,6 @@ impl<C: Responders> HostCore<C> {
 
     /// Like `subscribe`. The flag is
     /// [`needs_void_marks`](quorate_replicator::Handler::needs_void_marks).
-    #[doc(hidden)]
     pub fn subscribe_to(
         &mut self,
         wanted: (Scope, bool),

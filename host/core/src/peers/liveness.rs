@@ -48,7 +48,6 @@ impl Liveness {
     }
 
     /// Returns whether a hint that `node` has died should reach the groups, and counts it if so.
-    #[doc(hidden)]
     pub fn admits_hint(&mut self, node: NodeId, now: Now) -> bool {
         let admits = self.is_alive(node)
             && self.hinted_at.get(&node).is_none_or(|at| now >= *at + HINT_INTERVAL);

@@ -109,7 +109,6 @@ pub struct SwitchOptions {
     pub allow_same_driver: bool,
     /// With `from_this_replica`: the positions of steps that panic, and are left out even if they
     /// were acknowledged.
-    #[doc(hidden)]
     pub skip: Vec<Position>,
     /// The text with which an error has named a difference from the recorded outcomes. The data
     /// then continues with the outcomes of this program, in a new timeline. A member of a cluster

@@ -4,8 +4,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::error::ProposeError;
+use quorate::frame::{Moved, Signer};
 use quorate::plugin::Backend;
-use quorate::{Commit, Decision, ErrorKind, Frame, Moved, ProposeError, ShardKey, Signer};
+use quorate::{Commit, Decision, ErrorKind, Frame, ShardKey};
 use tokio::time::Instant;
 
 use super::retry::{BACKOFF, chunk_timeout};

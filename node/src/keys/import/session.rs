@@ -5,12 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::error::{ProposeError, ReadError};
+use quorate::frame::{Moved, SessionId, Signer};
 use quorate::limits::SESSION_IDLE_MS;
 use quorate::plugin::Backend;
-use quorate::{
-    Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, Moved, ProposeError, ReadError,
-    Rejection, SessionId, ShardKey, Signer,
-};
+use quorate::{Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, Rejection, ShardKey};
 use tokio::time::Instant;
 
 use super::chunk::{Chunk, ChunkResult, sign};

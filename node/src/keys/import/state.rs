@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use quorate::{SessionId, Signer};
+use quorate::frame::{SessionId, Signer};
 use serde::{Deserialize, Serialize};
 
 use super::pass::Pass;

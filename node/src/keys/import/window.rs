@@ -86,7 +86,8 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
-    use quorate::{Frame, FrameId, SessionId};
+    use quorate::frame::SessionId;
+    use quorate::{Frame, FrameId};
 
     use super::*;
 

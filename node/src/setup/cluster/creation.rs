@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use quorate::plugin::{Capability, Tolerance};
 use quorate::setup::files::{NODE_FILE, check_empty};
 use quorate::setup::{Cluster, GenesisOptions};
-use quorate::{Capability, Config, Tolerance, builtin};
+use quorate::{Config, builtin};
 
 use super::growth;
 use super::issuer::{Issuer, create_atomically};

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use quorate::Config;
-use quorate::builtin::{DataDirInfo, shell_word};
+use quorate::builtin::DataDirInfo;
+use quorate_storage::shell_word;
 
 use crate::exit::Failure;
 use crate::machine::Machine;

@@ -213,7 +213,7 @@ fn repair_of_the_last_state_can_be_undone() {
     refused(&at(&cluster, 1, "repair --group g0"), 3, &["only voter", "nothing was changed"]);
     // Release 0.1.2 did not ask the driver first.
     let data = cluster.place.path("cluster/n1/data");
-    let repair = || quorate::builtin::repair(&data, Some(quorate::GroupId::new(0)));
+    let repair = || quorate_host::repair(&data, Some(quorate::GroupId::new(0)));
     repair().unwrap();
     assert!(repair().unwrap_err().to_string().contains("already set aside"));
     assert!(at(&cluster, 1, "serve").err.contains("repair --undo"));

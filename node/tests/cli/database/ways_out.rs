@@ -1,10 +1,10 @@
 //! An operator deals with a database that panics, or that was altered.
 
-use quorate::builtin::{self, Notes};
 use quorate::database::Database as _;
 use quorate::{GroupId, Node};
 use quorate_conformance::database::Redb;
 use quorate_conformance::{until, until_async};
+use quorate_host::Notes;
 
 use super::{
     Failing, append, close_all, config_in, config_of, count, fault_of, machine, open, open_all,
@@ -56,11 +56,11 @@ async fn rows_that_were_deleted_offline_are_found_and_repaired() {
     assert!(found.to_string().contains("differs between n1 and n3"), "{found}");
     assert!(fault_of(&odd).await.contains("the database differs from the majority's"));
     odd.close().await.unwrap_err();
-    let (groups, aside) = builtin::repair(&config.node.data_dir, None).unwrap();
+    let (groups, aside) = quorate_host::repair(&config.node.data_dir, None).unwrap();
     assert!(groups == [GROUP] && aside.join("g0/data").exists());
-    assert_eq!(builtin::undo_repair(&config.node.data_dir, None).unwrap(), [GROUP]);
+    assert_eq!(quorate_host::undo_repair(&config.node.data_dir, None).unwrap(), [GROUP]);
     assert!(config.node.data_dir.join("database/g0/data").exists());
-    builtin::repair(&config.node.data_dir, None).unwrap();
+    quorate_host::repair(&config.node.data_dir, None).unwrap();
     nodes.push(open(config).await);
     assert_eq!(count(store(&nodes[2])).await, 1);
     nodes[0].backend().admin().compare_state(GROUP, PATIENCE).await.unwrap();

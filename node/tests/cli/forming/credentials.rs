@@ -3,13 +3,14 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
+use quorate::tls::CertificateInfo;
+use quorate_transport_quic::{client_revocation, sha256_hex};
+
 use crate::common::Ended;
 use crate::common::installed::skips_without;
 use crate::common::machines::{Machines, SITES};
 use crate::common::process::Process;
 use crate::common::wait::wait_until;
-
-use quorate::tls::{CertificateInfo, client_revocation, sha256_hex};
 
 const READ: &str = "/v1/ns/a/b/kv/k";
 const ETCD_PUT: &str = r#"/v3/kv/put -d {"key":"YQ=="}"#;

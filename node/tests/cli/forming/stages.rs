@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate::GroupId;
-use quorate::builtin::Notes;
+use quorate_host::Notes;
 
 use crate::common::machines::Machines;
 use crate::common::process::Process;

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::config::BackupConfig;
 use quorate::kv::{PutOptions, ReadOptions};
-use quorate::{BackupConfig, Bytes, Config, Node, ProblemKind, ShardKey};
+use quorate::status::ProblemKind;
+use quorate::{Bytes, Config, Node, ShardKey};
 use quorate_backup::{
     BackupError, BackupOptions, Created, Repository, RestoreOptions, RestorePoint, Restored,
     Schedule,

@@ -6,7 +6,8 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Node, Timeline};
+use quorate::Node;
+use quorate::status::Timeline;
 use quorate_backup::{Repository, RestoreOptions, RestorePoint};
 
 use crate::harness::{Harness, assert_refused, options, put, until};

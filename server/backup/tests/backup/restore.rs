@@ -3,7 +3,8 @@
 use std::cell::Cell;
 use std::time::SystemTime;
 
-use quorate::{BackupRequest, Consistency, Node};
+use quorate::plugin::BackupRequest;
+use quorate::{Consistency, Node};
 use quorate_backup::{Repository, RestorePoint};
 
 use crate::harness::{Harness, WITHIN, assert_refused, checkpoint, get, options, put, until};

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::{Clock, Node, NodeBuilder, ProblemKind};
+use quorate::plugin::Clock;
+use quorate::status::ProblemKind;
+use quorate::{Node, NodeBuilder};
 use quorate_backup::{BackupError, RestorePoint};
 
 use crate::harness::{Harness, checkpoint, has_problem, options, put, until};

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorate::ErrorKind;
-use quorate::etcd::limits::KEY_BYTES_MAX;
-use quorate::etcd::protocol::Failure;
 use quorate::kv::{KvError, KvReadError};
+use quorate_services::etcd::limits::KEY_BYTES_MAX;
+use quorate_services::etcd::protocol::Failure;
 use tonic::Status;
 
 use crate::errors::COMPACTED;
@@ -88,7 +88,7 @@ impl ImportError {
     }
 }
 
-quorate::into_error!(ImportError);
+quorate_replicator::into_error!(ImportError);
 
 impl From<KvError> for ImportError {
     fn from(error: KvError) -> Self {

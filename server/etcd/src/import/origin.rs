@@ -3,7 +3,7 @@
 //! The check compares keys and not cluster ids, because two etcd clusters with the same settings
 //! have the same id.
 
-use quorate::etcd::protocol::KeyValue;
+use quorate_services::etcd::protocol::KeyValue;
 
 use super::ImportError;
 use super::source::Source;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
-use quorate::etcd::protocol::KeyValue;
+use quorate_services::etcd::protocol::KeyValue;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 

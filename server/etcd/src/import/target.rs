@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::access::DenialKind;
-use quorate::etcd::limits::KEY_BYTES_MAX;
-use quorate::etcd::protocol::import::{IMPORT, IMPORTED, ITEMS_MAX, Import};
-use quorate::etcd::protocol::{KeyValue, Page, STAGE};
 use quorate::kv::ReadOptions;
 use quorate::shard::envelope::Bounded;
 use quorate::{Kv, ShardKey};
+use quorate_services::etcd::limits::KEY_BYTES_MAX;
+use quorate_services::etcd::protocol::import::{IMPORT, IMPORTED, ITEMS_MAX, Import};
+use quorate_services::etcd::protocol::{KeyValue, Page, STAGE};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::account::Share;
+use quorate_client::account::Share;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 

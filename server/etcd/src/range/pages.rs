@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
-use quorate::account::Share;
-use quorate::etcd::protocol::{self, KeyRange, KeyValue, Page, Range, SortBy};
+use quorate_client::account::Share;
+use quorate_services::etcd::protocol::{self, KeyRange, KeyValue, Page, Range, SortBy};
 use tonic::Status;
 
 use crate::errors::{EMPTY_KEY, INVALID_SORT, TOO_MANY_REQUESTS};

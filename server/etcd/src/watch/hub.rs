@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quorate::account::Share;
-use quorate::etcd::protocol::{self, Events, Follow, KeyRange, Place};
 use quorate::kv::WaitingQuery;
 use quorate::shard::limits::NAMESPACE_BYTES;
+use quorate_client::account::Share;
+use quorate_services::etcd::protocol::{self, Events, Follow, KeyRange, Place};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::sleep;
 use tonic::{Code, Status};

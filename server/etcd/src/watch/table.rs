@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate::account::Share;
-use quorate::etcd::protocol::KeyRange;
+use quorate_client::account::Share;
+use quorate_services::etcd::protocol::KeyRange;
 use tokio::sync::Notify;
 
 use crate::errors::TOO_MANY_REQUESTS;

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::config::Durability;
 use quorate::testing::MemoryHub;
-use quorate::{Durability, NodeBuilder, NodeId};
+use quorate::{NodeBuilder, NodeId};
 use quorate_conformance::until_async;
 use quorate_etcd_gateway::messages::*;
 use tonic::Code;

@@ -59,7 +59,7 @@ async fn largest_value_survives_a_move_and_a_restart_and_the_watch_goes_on() {
     let (dir, value) = (tempfile::tempdir().unwrap(), Bytes::from(vec![7; (3 << 19) - 100]));
     let configure = |config: &mut quorate::Config| {
         (config.node.durability, config.node.data_dir) =
-            (quorate::Durability::Disk, dir.path().into());
+            (quorate::config::Durability::Disk, dir.path().into());
         config.shard.groups = 2;
     };
     let (served, client) = Served::with(configure).await;

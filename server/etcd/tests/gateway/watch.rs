@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::etcd::protocol::KeyRange;
 use quorate_etcd_gateway::messages::*;
+use quorate_services::etcd::protocol::KeyRange;
 
 use crate::harness::*;
 
@@ -179,10 +179,12 @@ async fn watch_of_an_unused_key_space_outlasts_the_removal_of_another_namespace(
     let (served, client) = Served::start().await;
     let (kv, other) = (served.node.kv(), quorate::ShardKey::new("other", "tenant").unwrap());
     let mut watch = client.watch(watch_all(0)).await;
-    kv.call::<(i64, i64)>(&other, quorate::etcd::protocol::GRANT, &(7, 60), PATIENCE)
+    kv.call::<(i64, i64)>(&other, quorate_services::etcd::protocol::GRANT, &(7, 60), PATIENCE)
         .await
         .unwrap();
-    kv.call::<(i64, ())>(&other, quorate::etcd::protocol::REVOKE, &7, PATIENCE).await.unwrap();
+    kv.call::<(i64, ())>(&other, quorate_services::etcd::protocol::REVOKE, &7, PATIENCE)
+        .await
+        .unwrap();
     kv.remove_namespace(&other, PATIENCE).await.unwrap();
     assert!(client.put("a", "").await.unwrap() > 2);
     assert_eq!(watch.next().await.events.len(), 1);

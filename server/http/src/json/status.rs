@@ -1,6 +1,7 @@
 //! The status of a node.
 
-use quorate::{GroupStatus, Health, NodeId, PeerStatus, Problem};
+use quorate::status::{GroupStatus, PeerStatus, Problem};
+use quorate::{Health, NodeId};
 use serde::Serialize;
 
 /// The status of a node.

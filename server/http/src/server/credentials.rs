@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate::tls::{CertificateInfo, ForeignAuthorities, Identity, Renewals, Subject};
-use quorate::{
-    ClientConfig, Config, EtcdConfig, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind,
-    builtin,
-};
+use quorate::config::{EtcdConfig, HttpConfig};
+use quorate::status::ProblemKind;
+use quorate::tls::{CertificateInfo, Identity, Subject};
+use quorate::{ClientConfig, Config, HttpTls, NetworkConfig, NodeError, builtin};
+use quorate_transport_quic::{ForeignAuthorities, Renewals};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;

@@ -19,10 +19,10 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use quorate::Stage;
 use quorate::access::ROOT;
-use quorate::account::{Account, Holder};
 use quorate::tls::Subject;
+use quorate_client::Stage;
+use quorate_client::account::{Account, Holder};
 
 use crate::server::auth::{self, Principal};
 use crate::server::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};

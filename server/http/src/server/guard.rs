@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate::LifeCycle;
 use quorate::tls::Identity;
+use quorate_client::LifeCycle;
 use tokio::sync::watch;
 
 use crate::server::served::AnyNode;

@@ -8,7 +8,9 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
-use quorate::{Consistency, GroupMetrics, Health, ReadError, ShardKey};
+use quorate::error::ReadError;
+use quorate::status::GroupMetrics;
+use quorate::{Consistency, Health, ShardKey};
 
 use crate::server::served::AnyNode;
 use crate::server::state::ServerState;

@@ -5,7 +5,8 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 
-use quorate::{Config, HttpConfig, HttpTls, Node};
+use quorate::config::HttpConfig;
+use quorate::{Config, HttpTls, Node};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use quorate::shard::{ColdStatus, StateLimit};
-use quorate::{GroupStatus, Metrics, NetworkStatus, NodeId, PeerStatus, Shards, Status};
+use quorate::status::{GroupStatus, NetworkStatus, PeerStatus};
+use quorate::{Metrics, NodeId, Shards, Status};
 
 use crate::server::served::Served;
 
@@ -82,7 +83,9 @@ pub(crate) const fn apply_lag(group: &GroupStatus) -> u64 {
 impl Observation {
     /// Returns the view of n1 in a healthy Raft cluster of three, in which n2 leads.
     pub(crate) fn example(groups: u32) -> Self {
-        use quorate::{Durability, GroupId, Health, Role};
+        use quorate::config::Durability;
+        use quorate::status::Role;
+        use quorate::{GroupId, Health};
 
         let members = [1, 2, 3].map(NodeId::new);
         let mut status = Status::new(members[0], "raft", Durability::Disk, Health::Ready);

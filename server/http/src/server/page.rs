@@ -31,7 +31,7 @@ use axum::http::header::CONTENT_SECURITY_POLICY;
 use axum::response::{Html, IntoResponse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate::Authorizer;
+use quorate::plugin::Authorizer;
 
 use crate::server::error::ApiError;
 use crate::server::location::Location;

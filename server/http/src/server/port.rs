@@ -21,9 +21,12 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate::account::Holder;
+use quorate::config::EtcdConfig;
+use quorate::status::Measurement;
 use quorate::tls::Subject;
-use quorate::{ClientConfig, Config, EtcdConfig, HttpTls, Measurement, Node, Stage, builtin};
+use quorate::{ClientConfig, Config, HttpTls, Node, builtin};
+use quorate_client::Stage;
+use quorate_client::account::Holder;
 use tokio::sync::watch;
 
 use crate::server::coalesce::Coalesced;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use quorate::Measurement;
-use quorate::tls::Refusals;
+use quorate::status::Measurement;
+use quorate_transport_quic::Refusals;
 
 use crate::server::served::AnyNode;
 

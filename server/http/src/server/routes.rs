@@ -53,7 +53,7 @@ impl Routers {
         self.public.clone()
     }
 
-    pub(crate) fn life(&self) -> &quorate::LifeCycle {
+    pub(crate) fn life(&self) -> &quorate_client::LifeCycle {
         self.server.node().life_cycle()
     }
 

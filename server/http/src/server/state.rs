@@ -4,9 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use axum::extract::FromRef;
+use quorate::Node;
+use quorate::config::HttpConfig;
+use quorate::plugin::Authorizer;
 use quorate::shard::IdempotencyKey;
-use quorate::state::Codecs;
-use quorate::{Authorizer, HttpConfig, Node};
+use quorate_shard::ShardsInternals as _;
+use quorate_shard::state::Codecs;
 use tokio::sync::watch;
 
 use crate::server::connection;

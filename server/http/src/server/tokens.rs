@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use quorate::tls::sha256_hex;
 use quorate_replicator::support::key_file;
+use quorate_transport_quic::sha256_hex;
 
 use crate::server::{ServerError, auth};
 

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
-use quorate::account::{Holder, Transfer, Transfers};
+use quorate_client::account::{Holder, Transfer, Transfers};
 
 /// A request body that is registered in `transfers` while the server waits for more of it.
 pub(crate) struct Upload {

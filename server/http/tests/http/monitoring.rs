@@ -5,8 +5,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::NodeId;
+use quorate::status::ProblemKind;
 use quorate::testing::MemoryHub;
-use quorate::{NodeId, ProblemKind};
 
 use crate::cluster::member;
 use crate::harness::{Answer, Served, request, until, write_secret};

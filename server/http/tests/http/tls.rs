@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
+use quorate::plugin::Transport;
 use quorate::tls::{Authority, CertificateInfo, ClusterSecret, Issued, Subject, Validity};
-use quorate::{ClusterId, Config, HttpTls, NodeBuilder, NodeId, Transport};
+use quorate::{ClusterId, Config, HttpTls, NodeBuilder, NodeId};
 use quorate_conformance::TransportFactory as _;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

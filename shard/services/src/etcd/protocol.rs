@@ -6,7 +6,6 @@
 //! log, and must not change.
 
 mod failure;
-#[doc(hidden)]
 pub mod import;
 mod range;
 mod txn;

@@ -6,10 +6,10 @@
 
 mod checksum;
 mod contract;
-mod handle;
+pub(super) mod handle;
 mod machine;
 mod outline;
-mod queries;
+pub(super) mod queries;
 mod readers;
 mod stored_guards;
 mod wire;
@@ -17,11 +17,7 @@ mod wire;
 pub use crate::state::commands::{AppliedCommand, Commands};
 pub use contract::{Database, Result, Snapshot};
 pub use handle::Handle;
-#[doc(hidden)]
-pub use handle::Link;
 pub use machine::Machine;
-#[doc(hidden)]
-pub use queries::{LocalQueries, Queries};
 #[doc(no_inline)]
 pub use quorate_replicator::Pair;
 #[doc(no_inline)]

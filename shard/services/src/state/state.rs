@@ -9,7 +9,7 @@ use quorate_replicator::application::Reading;
 use quorate_replicator::{Consistency, Cursor, Error, ErrorKind, Scope, ShardKey};
 use quorate_shard::access::operation_of;
 use quorate_shard::state::{Codec, Query, Replicated, wire};
-use quorate_shard::{IdempotencyKey, Kv, Shards};
+use quorate_shard::{IdempotencyKey, Kv, Shards, ShardsInternals as _};
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 

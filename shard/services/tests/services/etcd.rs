@@ -15,7 +15,7 @@ use quorate_services::etcd::protocol::{
     Summary, Txn,
 };
 use quorate_shard::envelope::Bounded;
-use quorate_shard::{Refusal, ShardMachine, Shards, envelope};
+use quorate_shard::{Refusal, ShardMachine, Shards, ShardsInternals as _, envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -20,7 +20,7 @@ pub(crate) mod policy;
 pub(crate) mod policy_error;
 pub(crate) mod principal;
 pub(crate) mod principal_key;
-mod published;
+pub(crate) mod published;
 mod rates;
 pub(crate) mod right;
 pub(crate) mod runner;
@@ -48,8 +48,3 @@ pub(crate) use sizes::{SizeLimits, Totals, footprint};
 pub(crate) use state::{AccessState, Admission};
 pub use wire::{Attributed, is_policy_query, operation_of};
 pub(crate) use wire::{CHANGE, is_change, without_principal};
-#[doc(hidden)]
-pub use {
-    published::PolicyObserver,
-    wire::{READ_REVOCATIONS, is_revocations_query},
-};

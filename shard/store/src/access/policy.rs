@@ -201,7 +201,6 @@ impl Policy {
     }
 
     /// Returns the tightest of the size limits that apply to a namespace.
-    #[doc(hidden)]
     pub fn quota_of(&self, shard: &ShardKey) -> Option<u64> {
         let totals = self.totals().filter(|(pattern, _)| pattern.matches(shard)).map(|it| it.1);
         totals.chain(self.limit_of_namespace(shard).stored_bytes).min()
@@ -250,7 +249,6 @@ impl Policy {
 
     /// Returns the revocations that a transport must enforce. Each is the id of a revoked key, or
     /// the text that names a revoked client.
-    #[doc(hidden)]
     pub fn revocations(&self) -> impl Iterator<Item = &str> {
         self.revoked_keys()
             .map(|(id, name)| if name.starts_with(REVOKED_CLIENT) { name } else { id })

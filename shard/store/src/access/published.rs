@@ -26,7 +26,6 @@ pub(crate) struct Published {
 }
 
 /// Is notified of each access policy that a node applies, before the node applies any later frame.
-#[doc(hidden)]
 pub trait PolicyObserver: std::fmt::Debug + Send + Sync {
     /// Runs on the thread that applies the policy.
     fn observe(&self, policy: &Policy);

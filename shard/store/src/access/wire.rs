@@ -25,7 +25,6 @@ pub(super) const REVOKE: u16 = 116;
 /// Asks for the revocations that can affect one client. The body has the client's name and the
 /// policy version that it knows. The answer has the current version, and the revocations if the two
 /// versions differ.
-#[doc(hidden)]
 pub const READ_REVOCATIONS: u16 = 117;
 /// Asks for the node's default rules, which the answer has as a policy.
 pub(crate) const READ_DEFAULT_RULES: u16 = 118;
@@ -111,7 +110,6 @@ pub fn is_policy_query(query: &[u8]) -> bool {
 }
 
 /// Returns whether a query is [`READ_REVOCATIONS`], which reads nothing of its namespace.
-#[doc(hidden)]
 pub fn is_revocations_query(query: &[u8]) -> bool {
     query.starts_with(&header(READ_REVOCATIONS))
 }

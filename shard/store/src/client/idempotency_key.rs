@@ -44,7 +44,6 @@ impl IdempotencyKey {
     }
 
     /// Marks the request as making only one write, so that any further write counts as a repeat.
-    #[doc(hidden)]
     #[must_use]
     pub fn single(self) -> Self {
         Self { is_single: true, ..self }

@@ -61,7 +61,6 @@ impl Kv {
     }
 
     /// Records the principal under which the nodes know this client. This grants no rights.
-    #[doc(hidden)]
     #[must_use]
     pub fn known_as(self, principal: &str) -> Self {
         Self { principal: Some(principal.into()), ..self }
@@ -110,7 +109,6 @@ impl Kv {
     }
 
     /// Like [`call`](Self::call), for an encoded operation.
-    #[doc(hidden)]
     pub async fn call_encoded<T: DeserializeOwned>(
         &self,
         shard: &ShardKey,
@@ -182,7 +180,6 @@ impl Kv {
     }
 
     /// For the handles of types: returns the status of each type in the group of `shard`.
-    #[doc(hidden)]
     pub async fn types(
         &self,
         shard: &ShardKey,

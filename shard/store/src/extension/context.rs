@@ -93,7 +93,6 @@ impl<'a> ShardContext<'a> {
 
     /// Raises the revision of an existing namespace to at least `revision`. The calling operation
     /// must write, and must not be refused afterwards, because a rollback does not undo the jump.
-    #[doc(hidden)]
     pub fn jump_to(&mut self, revision: u64) {
         self.state.jumps = self.state.jumps.with(self.state.revision, revision);
         self.state.revision = self.state.revision.max(revision);

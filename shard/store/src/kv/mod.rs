@@ -41,7 +41,6 @@ pub use crate::client::kv::reads::{Applied, KvReadError, OrgReadOptions, ReadOpt
 pub use crate::client::kv::results::{
     Answered, Committed, DeleteDone, DeletePrefixDone, PutDone, RulesDone, TransactionDone,
 };
-pub use crate::client::kv::server_queries::answer_query;
 pub use crate::client::kv::write_options::{DeleteOptions, PutOptions};
 pub use apply::KvExtension;
 pub use long_poll::{LongPoll, Sleep, WaitingQuery};

@@ -64,7 +64,7 @@ impl Guards {
     /// They answer those about the access policy, revocations, the group and its types.
     pub fn answers(query: &[u8]) -> bool {
         access::is_policy_query(query)
-            || access::is_revocations_query(query)
+            || access::wire::is_revocations_query(query)
             || group_query::is_query(query)
             || query.starts_with(&envelope::header(TYPES))
     }

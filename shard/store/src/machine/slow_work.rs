@@ -10,6 +10,7 @@ use crate::access::{Attributed, Right, operation_of};
 use crate::effort::SLOW_ROWS;
 use crate::group::occupancy::Occupied;
 use crate::limits::DUE_MAX;
+use crate::shards::ShardsInternals as _;
 use crate::state::wire::KINDS as TYPE_KINDS;
 use crate::{Extension, ShardView};
 

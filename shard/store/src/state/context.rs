@@ -49,7 +49,6 @@ impl Context {
     }
 
     /// Like [`take_effects`](Self::take_effects), for any type.
-    #[doc(hidden)]
     pub fn take_encoded_effects(&self) -> Vec<Vec<u8>> {
         self.emitted.take()
     }

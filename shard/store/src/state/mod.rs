@@ -51,10 +51,8 @@ pub(crate) mod troubles;
 pub(crate) mod unstored;
 pub(crate) mod value;
 mod variants;
-#[doc(hidden)]
 pub mod wire;
 
-#[doc(hidden)]
 pub use codecs::{Codec, Codecs};
 pub use context::Context;
 pub use effects::Emits;

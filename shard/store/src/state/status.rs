@@ -55,20 +55,17 @@ pub(super) struct ShapeStatus {
 
 impl TypeStatus {
     /// Returns whether `node` has announced the same version and commands as this program has.
-    #[doc(hidden)]
     pub fn is_announced_by(&self, node: NodeId) -> bool {
         self.announced.get(&node) == Some(&Some(self.definition.summary()))
     }
 
     /// Returns whether `node` has also announced the same shape.
-    #[doc(hidden)]
     pub fn is_shape_announced_by(&self, node: NodeId) -> bool {
         self.is_announced_by(node)
             && self.shape.as_ref().is_some_and(|it| it.announced_by.contains(&node))
     }
 
     /// Returns whether some member has announced another version or shape than this program has.
-    #[doc(hidden)]
     pub fn has_other_programs(&self) -> bool {
         let is_same =
             if self.is_defined() { Self::is_shape_announced_by } else { Self::is_announced_by };
@@ -79,7 +76,6 @@ impl TypeStatus {
     }
 
     /// Returns whether the type is current, and the group has its shape and its default.
-    #[doc(hidden)]
     pub fn is_defined(&self) -> bool {
         self.is_current && self.shape.as_ref().is_none_or(|shape| shape.is_active)
     }

@@ -16,7 +16,7 @@ use quorate_replicator::{
 use quorate_shard::envelope::{encode_op, open_answer};
 use quorate_shard::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};
 use quorate_shard::state::{Context, Map, Replicated, wire};
-use quorate_shard::{ColdLimits, Shards, ShardsBuilder};
+use quorate_shard::{ColdLimits, Shards, ShardsBuilder, ShardsInternals as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes as ByteString;

@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use quorate::builtin::{self, SwitchOptions};
+use quorate::plugin::Registry;
 use quorate::state::{Context, Replicated};
 use quorate::testing::TokioClock;
-use quorate::{Config, ErrorKind, Node, NodeBuilder, Registry};
+use quorate::{Config, ErrorKind, Node, NodeBuilder};
 use quorate_driver_local::Local;
 use quorate_driver_raft::RaftDriver;
 use quorate_host::{HostConfig, Hosted, Rehearsal};
@@ -16,9 +17,8 @@ use quorate_shard::ShardsBuilder;
 use quorate_storage::{Disk, DiskFile, Fault, Keep, OpenMode, RealDisk, SimDisk};
 use serde::{Deserialize, Serialize};
 
-use super::shard;
 use super::single::{DRIVERS, Data, NoMail, machine, named};
-use super::{Users, addresses};
+use super::{Users, addresses, shard};
 use crate::cluster::MINUTE;
 
 /// A computer with a simulated disk, on which one node runs.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use quorate::builtin::{self, SwitchOptions};
 use quorate::kv::PutOptions;
 use quorate::state::{Context, Migration, Replicated};
+use quorate::status::Timeline;
 use quorate::testing::TokioClock;
-use quorate::{CloseError, Config, LogTime, Node, NodeBuilder, ShardKey, StateMachine, Timeline};
+use quorate::{CloseError, Config, LogTime, Node, NodeBuilder, ShardKey, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses, shard};

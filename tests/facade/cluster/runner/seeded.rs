@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate::state::{Effect, WithCommand, wire};
+use quorate::state::{Effect, WithCommand};
 use quorate::testing::Cluster;
 use quorate::{ErrorKind, Node, NodeId, ShardKey};
 use quorate_conformance::budget;
+use quorate_shard::state::wire;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 

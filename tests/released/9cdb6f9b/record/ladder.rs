@@ -7,17 +7,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate::access::Limit;
-use quorate::etcd::protocol::{self as etcd, KeyRange, Put, Range, Step, Txn};
+use quorate_services::etcd::protocol::{self as etcd, KeyRange, Put, Range, Step, Txn};
 use quorate::events::protocol::{self as events, GroupSync, SyncStep};
 use quorate::events::{Append, Filter, Place};
 use quorate::kv::Op;
 use quorate::lock::protocol as lock;
 use quorate::shard::envelope::{self, encode_op};
-use quorate::shard::state::wire::{self, Encoding};
-use quorate::{
-    Batch, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Node, NodeBuilder, Outcomes,
-    ReplicatorExt as _, RestoreError, Router, Session, ShardKey, StateMachine,
-};
+use quorate_shard::state::wire::{self, Encoding};
+use quorate::{Batch, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Node, NodeBuilder, Outcomes, ReplicatorExt as _, RestoreError, Session, ShardKey, StateMachine};
+use quorate::plugin::Router;
 use serde::{Deserialize, Serialize};
 
 use crate::memo::{Command, Memo};

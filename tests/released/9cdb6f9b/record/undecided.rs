@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate::kv::Op;
 use quorate::limits::SESSION_IDLE_MS;
 use quorate::shard::envelope::encode_op;
-use quorate::shard::state::wire::{self, Encoding};
+use quorate_shard::state::wire::{self, Encoding};
 use quorate::{Decision, Frame, GroupId, Node, NodeBuilder, NodeId, Session};
 use quorate_transport_memory::{LinkFaults, MemoryHub};
 use tokio::task::JoinSet;

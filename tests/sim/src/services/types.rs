@@ -5,6 +5,7 @@ pub(crate) mod outbox;
 pub(crate) mod step;
 pub(crate) mod view;
 
+use quorate_shard::{Shards, ShardsInternals as _, envelope};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +15,6 @@ use bytes::Bytes;
 use quorate_replicator::{Batch, BatchFrame, LogTime, Outcomes, Position};
 use quorate_shard::limits::REPLY_BYTES_MAX;
 use quorate_shard::state::{Context, wire};
-use quorate_shard::{Shards, envelope};
 
 use super::wire::{check_refused, decode, shard};
 use crate::coverage::Coverage;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use quorate_replicator::ShardKey;
 use quorate_shard::state::wire::{self, Request};
-use quorate_shard::{Shards, ShardsBuilder};
+use quorate_shard::{Shards, ShardsBuilder, ShardsInternals as _};
 
 use crate::services::types::Generator;
 use crate::services::types::step::Simulated;

@@ -5,7 +5,9 @@
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate::{GroupMetrics, GroupStatus, Health, LogHolder, PeerState, ProblemKind, Role};
+use quorate::Health;
+use quorate::plugin::PeerState;
+use quorate::status::{GroupMetrics, GroupStatus, LogHolder, ProblemKind, Role};
 
 use super::writer::{Labels, Writer, if_known, label, single};
 use crate::server::observation::{Observation, apply_lag};

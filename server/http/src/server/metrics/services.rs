@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate::Measurement;
+use quorate::status::Measurement;
 
 use super::writer::{Writer, label};
 

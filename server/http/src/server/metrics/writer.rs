@@ -4,7 +4,7 @@ use std::fmt;
 
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use quorate::Histogram;
+use quorate::status::Histogram;
 
 /// The labels of one series.
 pub(super) type Labels = Vec<(&'static str, String)>;

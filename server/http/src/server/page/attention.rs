@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use quorate::{Health, NodeId, Problem};
+use quorate::status::Problem;
+use quorate::{Health, NodeId};
 
 use super::samples::Interval;
 use super::text;

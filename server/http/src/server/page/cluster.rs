@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use quorate::{GroupStatus, Health, NodeId};
+use quorate::status::GroupStatus;
+use quorate::{Health, NodeId};
 
 use super::links::Links;
 use super::text;

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-use quorate::Measurement;
 use quorate::state::TypeStatus;
+use quorate::status::Measurement;
 
 use super::attention::{self, Severity};
 use super::history::Recorded;

@@ -4,7 +4,8 @@
 //! is equally far from its transport port. That holds if all nodes use the same ports, and for
 //! `dev`. In the server of an application, it also assumes that all nodes use the same prefix.
 
-use quorate::{HttpConfig, HttpTls};
+use quorate::HttpTls;
+use quorate::config::HttpConfig;
 use quorate_replicator::support::host_port;
 
 use crate::server::location::Location;

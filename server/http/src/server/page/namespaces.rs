@@ -2,7 +2,8 @@
 
 use std::cmp::Reverse;
 
-use quorate::{Authorizer, ShardKey, Shards};
+use quorate::plugin::Authorizer;
+use quorate::{ShardKey, Shards};
 
 /// The number of namespaces that the page lists.
 const LISTED: usize = 10;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
-use quorate::{Histogram, Metrics};
+use quorate::Metrics;
+use quorate::status::Histogram;
 
 use super::history::Recorded;
 use super::plot::{Plot, Scale, Series, TimeAxis};

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate::{Health, Histogram, Metrics};
+use quorate::status::Histogram;
+use quorate::{Health, Metrics};
 
 use crate::server::observation::Observation;
 

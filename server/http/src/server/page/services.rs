@@ -1,7 +1,7 @@
 //! The section of the page with the numbers that services have added to the node.
 
 use maud::{Markup, html};
-use quorate::Measurement;
+use quorate::status::Measurement;
 
 use super::text;
 

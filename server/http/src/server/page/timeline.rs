@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
-use quorate::{GroupStatus, Health, NodeId};
+use quorate::status::GroupStatus;
+use quorate::{Health, NodeId};
 
 use super::text;
 use crate::server::observation::Observation;

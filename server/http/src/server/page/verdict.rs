@@ -51,7 +51,7 @@ impl Verdict {
 
 #[cfg(test)]
 mod tests {
-    use quorate::Voting;
+    use quorate::status::Voting;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Finds a field of a JSON command that this node's program drops, and a newer one might use.
 
-use quorate::state::Codec;
+use quorate_shard::state::Codec;
 use serde_json::Value;
 
 /// Returns the name of a field that is set in `sent`, and missing in the `encoded` command.

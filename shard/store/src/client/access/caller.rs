@@ -1,12 +1,11 @@
 //! Proposes frames in the name of a principal.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::pin::Pin;
-use std::slice;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+use std::{io, slice};
 
 use async_trait::async_trait;
 use quorate_replicator::{
@@ -24,6 +23,7 @@ use crate::access::right::Right;
 use crate::access::wire::{Attributed, is_change, operation_of};
 use crate::envelope::denial::Denial;
 use crate::machine::outcome::Outcome;
+use crate::shards::ShardsInternals as _;
 
 /// The future of [`Backend::propose`].
 type Proposing<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;

@@ -65,7 +65,6 @@ impl KvError {
     }
 
     /// See [`SessionError::unresolved`].
-    #[doc(hidden)]
     pub fn unresolved(&self) -> Option<Attempt> {
         let Self::Session(error) = self else { return None };
         error.unresolved()
@@ -73,7 +72,6 @@ impl KvError {
 
     /// See [`SessionError::is_transient`]. A rate limit does not count: rapid retries would fill
     /// the log with refusals, and starve the caller's other writes.
-    #[doc(hidden)]
     pub fn is_transient(&self) -> bool {
         match self {
             _ if self.denial().is_some() => false,

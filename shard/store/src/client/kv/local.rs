@@ -15,6 +15,7 @@ use crate::limits::{
     PAGE_BYTES_MAX, PAGE_CHANGES_EXAMINED_MAX, PAGE_KEYS_MAX, PAGE_LOADED_BYTES_MAX,
     PAGE_NAMESPACES_MAX,
 };
+use crate::shards::ShardsInternals as _;
 use crate::{ShardView, Shards};
 
 /// Reads this node's applied state, which may be stale, without waiting for other nodes.

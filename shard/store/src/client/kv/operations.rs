@@ -115,7 +115,6 @@ impl Kv {
 
     /// Returns a client for one write that is applied at most once for the idempotency key `key`.
     /// Returns `None` if `key` is empty or too long. A repeat must have the same `request`.
-    #[doc(hidden)]
     pub fn once(&self, key: &str, request: &[u8], ttl: Duration) -> Option<Self> {
         let principal = self.principal.as_deref().unwrap_or(ROOT);
         let key =

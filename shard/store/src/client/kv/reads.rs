@@ -19,6 +19,7 @@ use crate::client::kv::joined::Joined;
 use crate::group::group_query;
 use crate::kv::{Changes, Got, Local, LongPoll, NamespacePage, OrgPage, Page, Scan, WaitingQuery};
 use crate::limits::PAGE_KEYS_MAX;
+use crate::shards::ShardsInternals as _;
 use crate::state::reads::reads_value;
 use crate::{Refusal, Shards};
 

@@ -16,7 +16,6 @@ use crate::kv::page::{NamespacePage, OrgPage};
 /// # Errors
 ///
 /// As `reads`.
-#[doc(hidden)]
 pub async fn answer_query(
     reads: &dyn Reads,
     shard: &ShardKey,

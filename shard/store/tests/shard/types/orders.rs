@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use hashlink::LinkedHashSet;
 use indexmap::{IndexMap, IndexSet};
+use quorate_shard::ShardsInternals as _;
 use quorate_shard::state::Map;
 use quorate_shard::state::wire::{self, Encoding, Request};
 use serde::de::DeserializeOwned;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use indexmap::IndexMap;
 use quorate_replicator::StateMachine as _;
+use quorate_shard::ShardsInternals as _;
 use quorate_shard::state::wire::{self, Encoding, Request};
 use quorate_shard::state::{Context, Map, Replicated};
 use rust_decimal::Decimal;

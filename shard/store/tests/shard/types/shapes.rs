@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use proptest::collection::{btree_map, hash_map, hash_set, vec};
 use proptest::option;
 use proptest::prelude::*;
+use quorate_shard::ShardsInternals as _;
 use quorate_shard::state::wire::{self, Encoding};
 use quorate_shard::state::{Context, Map, Replicated};
 use serde::{Deserialize, Deserializer, Serialize};

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use quorate::status::MemberRole;
 use quorate::testing::{Cluster, TokioClock};
-use quorate::{Config, Health, MemberChange, MemberRole, Node, NodeBuilder, NodeId, builtin};
+use quorate::{Config, Health, MemberChange, Node, NodeBuilder, NodeId, builtin};
 
 use super::super::results::Machine;
 use super::programs::Program;
