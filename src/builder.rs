@@ -12,12 +12,12 @@ use quorate_shard::{Shards, ShardsBuilder};
 
 use crate::administrators::Administrators;
 use crate::cold::{self, Cooler};
-#[cfg(feature = "quic")]
-use crate::life::Life;
 use crate::node::{Opened, wait_for_replay};
 use crate::problems::Reports;
 use crate::revocations::Revocations;
 use crate::services::with_verifier;
+#[cfg(feature = "quic")]
+use crate::stage_task::Life;
 use crate::tasks::Tasks;
 use crate::transports::Transports;
 use crate::unstarted::Unstarted;
@@ -326,7 +326,7 @@ impl NodeBuilder {
         };
         let opened = async {
             #[cfg(feature = "quic")]
-            let stage = crate::life::Stored::read(&config)?;
+            let stage = crate::stage_task::Stored::read(&config)?;
             if let Some(transport) = &transport {
                 reconcile_cluster(&mut config, transport)?;
             }

@@ -6,10 +6,10 @@
 //! ```
 
 mod enrol;
+mod member_sync;
+mod problems;
 mod renewer;
 mod settings;
-mod tender;
-mod troubles;
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use quorate_driver_raft::forming::{AddressBook, founder_ids};
 use quorate_replicator::{Backend, Bytes, Durability, NodeId, OpenError, Transport};
 use quorate_transport_quic::Introductions;
 
+use member_sync::Tender;
 pub(crate) use renewer::Renewer;
 pub(crate) use settings::Settings;
-use tender::Tender;
 
-use crate::life::Life;
 use crate::network::Network;
 use crate::problems::Reports;
+use crate::stage_task::Life;
 use crate::start_file::{self, BoundFile, StartFile};
 use crate::tasks::Tasks;
 use crate::{Config, NodeError};

@@ -100,8 +100,6 @@ mod forming;
 mod found_cluster;
 mod kept_frames;
 mod leadership;
-#[cfg(feature = "quic")]
-mod life;
 mod measurement;
 #[cfg(feature = "quic")]
 mod network;
@@ -116,6 +114,8 @@ mod problems;
 mod rejoin;
 mod revocations;
 mod services;
+#[cfg(feature = "quic")]
+mod stage_task;
 mod start_file;
 mod tasks;
 mod transports;

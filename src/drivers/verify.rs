@@ -28,7 +28,7 @@ impl Drivers {
         let reports = self.entry(&config.driver.kind).verify(config, &machine)?;
         Revocations::load(config, None, None)?;
         #[cfg(feature = "quic")]
-        crate::life::Stored::read(config)?;
+        crate::stage_task::Stored::read(config)?;
         #[cfg(all(feature = "raft", feature = "quic"))]
         crate::forming::stored(config)?;
         Ok(reports)

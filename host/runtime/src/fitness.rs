@@ -7,19 +7,19 @@
 //!          troubles
 //! ```
 
+mod disk_condition;
 mod flushes;
 mod policy;
-mod trouble;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_replicator::{GroupStatus, NodeId};
 
+pub(crate) use self::disk_condition::Trouble;
 use self::flushes::Flushes;
 use self::policy::{Facts, Peer};
 pub(crate) use self::policy::{LogSpeed, Shortage, Verdict};
-pub(crate) use self::trouble::Trouble;
 
 /// How often a node decides while it waits for its disk, or while anything is in trouble.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -21,6 +21,7 @@ use quorate_http::{Connection, ValidToken};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
+use crate::anonymous_limit::Strangers;
 use crate::errors::{
     DENIED, INVALID_TOKEN, NO_LEADER, NO_PASSWORDS, NO_USER, STOPPED, TIMED_OUT, TOO_MANY_REQUESTS,
     WRONG_PASSWORD,
@@ -29,7 +30,6 @@ use crate::leader::{FAILOVER_TIME, Leader};
 use crate::messages::{Authenticate, Authenticated, Header};
 use crate::respond::{Outgoing, Reply, respond};
 use crate::routes::{self, Call, Route};
-use crate::strangers::Strangers;
 use crate::tenant::{SMALL_BYTES_MAX, Shared, Tenant, WITHIN};
 use crate::unsent::Recipient;
 use crate::watch::hub::Hubs;

@@ -35,6 +35,7 @@ pub mod import;
 pub mod messages;
 
 mod announce;
+mod anonymous_limit;
 mod compactor;
 mod election;
 mod errors;
@@ -52,7 +53,6 @@ mod revocations;
 mod routes;
 mod schema;
 mod stats;
-mod strangers;
 mod tenant;
 mod txn;
 mod unfinished_imports;

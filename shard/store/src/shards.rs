@@ -616,7 +616,7 @@ impl ShardsInternals for Shards {
     fn oversized_values(&self) -> Option<String> {
         (0..).map(GroupId::new).zip(self.worlds()).find_map(|(group, world)| {
             let room = world.bytes_max().saturating_sub(world.bytes());
-            troubles::oversized((group, world.types()), &self.policies.of(group), room)
+            limit_checks::oversized((group, world.types()), &self.policies.of(group), room)
         })
     }
 
@@ -626,7 +626,7 @@ impl ShardsInternals for Shards {
 
     fn waiting_effects(&self) -> Option<String> {
         self.worlds_with_hold()
-            .find_map(|(world, is_held)| troubles::waiting_effects(world.types(), is_held))
+            .find_map(|(world, is_held)| limit_checks::waiting_effects(world.types(), is_held))
     }
 
     fn guards_database(&self) -> bool {

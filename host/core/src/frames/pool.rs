@@ -31,15 +31,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_driver_api::{Now, Placed};
 use quorate_replicator::limits::{BATCH_BYTES_MAX, BATCH_FRAMES_MAX, BATCH_RUNS_MAX};
-use quorate_replicator::planted;
-use quorate_replicator::{Decision, Frame, LogTime, NodeId, ProposeError};
+use quorate_replicator::{Decision, Frame, LogTime, NodeId, ProposeError, planted};
 use quorate_storage::Index;
 use tracing::{Level, enabled, trace};
 
 use crate::calls::completion::{Completion, ResponderId};
 use crate::frames::content::Content;
 use crate::frames::hashed_frame::{HashedFrame, cost};
-use crate::frames::patience::Patience;
+use crate::frames::resend_timeouts::Patience;
 use crate::frames::shared_links::{Lane, Usage};
 use copies::Copies;
 use forwards::Forwards;

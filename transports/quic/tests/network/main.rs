@@ -7,9 +7,9 @@ mod attacks;
 mod cluster;
 mod conformance;
 mod duplicates;
+mod foreign_ends;
 mod links;
 mod outages;
 mod shared;
-mod strangers;
 
 use protocol::Tested;

@@ -13,12 +13,12 @@ use quorate_replicator::{Backend, Bytes, GroupStatus, NodeId, PeerState};
 use quorate_transport_quic::{Introductions, PeerStatus};
 use tokio::time::{Instant, sleep};
 
+use super::problems::{self, GRACE_PERIOD, Troubles};
 use super::settings::{Answers, Settings, introduce};
-use super::troubles::{self, GRACE_PERIOD, Troubles};
-use crate::life::{End, Life};
 use crate::network::Network;
 use crate::problem_kind::ProblemKind;
 use crate::problems::Reports;
+use crate::stage_task::{End, Life};
 use crate::start_file::{BoundFile, StartFile};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -139,10 +139,10 @@ impl Tender {
             }
             if !is_settled || self.is_due(&rounds, &observed) {
                 let answers = self.round(&own, &mut rounds).await?;
-                trouble = trouble.or_else(|| troubles::of_join(&own, &answers));
+                trouble = trouble.or_else(|| problems::of_join(&own, &answers));
                 troubles.set(
                     ProblemKind::SeedsOutdated,
-                    troubles::of_seeds(&own, &answers, &self.settings.seeds()),
+                    problems::of_seeds(&own, &answers, &self.settings.seeds()),
                 );
             }
             let note =
@@ -201,7 +201,7 @@ impl Tender {
                 .node
         });
         self.state.lock().dialled = dialled.collect();
-        if let Some(at) = troubles::rival(own, &answers, self.settings.secret.founders()) {
+        if let Some(at) = problems::rival(own, &answers, self.settings.secret.founders()) {
             self.state.lock().rival = Some((at.into(), Instant::now()));
         }
         let is_found = self.find_own_address(&answers, rounds.misses).await;
