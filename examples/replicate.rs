@@ -69,11 +69,12 @@ async fn open(config: &Config) -> Result<Node> {
 async fn compare(node: &Node, records: &[(ShardKey, Bytes)]) -> Result<()> {
     let (sender, applied) = std::sync::mpsc::channel();
     let subscribed = node.subscribe(Scope::All, Cursor::beginning(), move |batch, _cursor| {
-        Ok(batch.iter().try_for_each(|it| sender.send(it.frame.clone()))?)
+        Ok(batch.iter().try_for_each(|accepted| sender.send(accepted.frame.clone()))?)
     });
     let (shard, _) = records.first().ok_or("the file has no records")?;
     let newest = node.replicator().read_barrier(shard, Default::default(), PATIENCE).await?;
     subscribed.await?.wait_handled(newest).await?;
-    let is_equal = applied.try_iter().map(|it| (it.shard, it.payload)).eq(records.iter().cloned());
+    let is_equal =
+        applied.try_iter().map(|frame| (frame.shard, frame.payload)).eq(records.iter().cloned());
     Ok(is_equal.then_some(()).ok_or("the replicas differ")?)
 }

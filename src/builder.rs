@@ -17,7 +17,7 @@ use crate::problems::Reports;
 use crate::revocations::Revocations;
 use crate::services::with_verifier;
 #[cfg(feature = "quic")]
-use crate::stage_task::Life;
+use crate::stage_task::StageTask;
 use crate::tasks::Tasks;
 use crate::transports::Transports;
 use crate::unstarted::Unstarted;
@@ -393,7 +393,15 @@ impl NodeBuilder {
             #[cfg(feature = "quic")]
             let life = {
                 let shards = shards.map(|shards| (shards, administrators.must_store));
-                Life::start(&config, stage, &backend, transport.as_ref(), shards, &reports, &tasks)
+                StageTask::start(
+                    &config,
+                    stage,
+                    &backend,
+                    transport.as_ref(),
+                    shards,
+                    &reports,
+                    &tasks,
+                )
             };
             #[cfg(all(feature = "raft", feature = "quic"))]
             let renewer =

@@ -48,7 +48,7 @@ pub use sections::{
     SnapshotConfig, TransportConfig,
 };
 pub use settings::{DriverSettings, TransportSettings};
-use source::Source;
+use source::SourceText;
 
 /// The type-erased table `[section.NAME]` of a driver or transport.
 pub(crate) type Table<'de> = Option<Box<dyn erased_serde::Deserializer<'de> + Send + 'de>>;
@@ -120,7 +120,7 @@ pub struct Config {
     pub backup: BackupConfig,
     /// The text that the configuration was read from, which also holds the tables of drivers and
     /// transports.
-    source: Option<Source>,
+    source: Option<SourceText>,
     /// The tables of drivers and transports that the program has set, by `section.name`. They hide
     /// those of `source`.
     tables: BTreeMap<String, toml::Table>,
@@ -147,7 +147,7 @@ struct Sections {
     etcd: EtcdConfig,
     backup: BackupConfig,
     #[serde(skip)]
-    source: Option<Source>,
+    source: Option<SourceText>,
     #[serde(skip)]
     tables: BTreeMap<String, toml::Table>,
     #[serde(skip)]

@@ -17,13 +17,13 @@ use quorate_driver_raft::forming::{AddressBook, founder_ids};
 use quorate_replicator::{Backend, Bytes, Durability, NodeId, OpenError, Transport};
 use quorate_transport_quic::Introductions;
 
-use member_sync::Tender;
+use member_sync::MemberSync;
 pub(crate) use renewer::Renewer;
 pub(crate) use settings::Settings;
 
 use crate::network::Network;
 use crate::problems::Reports;
-use crate::stage_task::Life;
+use crate::stage_task::StageTask;
 use crate::start_file::{self, BoundFile, StartFile};
 use crate::tasks::Tasks;
 use crate::{Config, NodeError};
@@ -130,14 +130,14 @@ impl Forming {
         self,
         config: &Config,
         backend: &Arc<dyn Backend>,
-        life: Arc<Life>,
+        life: Arc<StageTask>,
         reports: &Arc<Reports>,
         tasks: &Tasks,
     ) -> Arc<Renewer> {
         let Self { network, settings, book, .. } = self;
         let renewer = Arc::new(Renewer::new(&settings, &network, reports));
         network.spawn(tasks.guard(Arc::clone(&renewer).run()));
-        let tender = Arc::new(Tender::new(settings, book, &network, backend, life));
+        let tender = Arc::new(MemberSync::new(settings, book, &network, backend, life));
         network.answer_introductions(Arc::clone(&tender) as _);
         let (addresses, founding) =
             (StartFile::new(config, ADDRESSES), BoundFile::new(config, FOUNDING));

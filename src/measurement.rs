@@ -44,14 +44,14 @@ impl Measurement {
     }
 }
 
-type Source = Arc<dyn Fn() -> Vec<Measurement> + Send + Sync>;
+type MeasurementSource = Arc<dyn Fn() -> Vec<Measurement> + Send + Sync>;
 
 /// The sources of a node, by the names of their services.
 #[derive(Default)]
-pub(crate) struct Sources(Mutex<BTreeMap<String, Source>>);
+pub(crate) struct Sources(Mutex<BTreeMap<String, MeasurementSource>>);
 
 impl Sources {
-    pub(crate) fn set(&self, service: &str, source: Source) {
+    pub(crate) fn set(&self, service: &str, source: MeasurementSource) {
         self.0.lock().insert(service.into(), source);
     }
 

@@ -98,7 +98,7 @@ pub(crate) struct Opened {
     pub(crate) directory: Directory,
     pub(crate) unstarted: Arc<crate::unstarted::Unstarted>,
     #[cfg(feature = "quic")]
-    pub(crate) life: Arc<crate::stage_task::Life>,
+    pub(crate) life: Arc<crate::stage_task::StageTask>,
     #[cfg(all(feature = "raft", feature = "quic"))]
     pub(crate) renewer: Option<Arc<crate::forming::Renewer>>,
 }

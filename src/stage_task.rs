@@ -55,7 +55,7 @@ impl Stored {
 
 /// The only writer of a node's stage.
 #[derive(Debug)]
-pub(crate) struct Life {
+pub(crate) struct StageTask {
     pub(crate) cycle: LifeCycle,
     stages: Mutex<Stages>,
     /// Weak, so that a dropped node stops.
@@ -73,7 +73,7 @@ pub(crate) struct Life {
     home_groups: usize,
 }
 
-impl Life {
+impl StageTask {
     /// Starts the task. `shards` comes with whether their default rules must be stored.
     pub(crate) fn start(
         config: &Config,

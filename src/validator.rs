@@ -28,7 +28,7 @@ pub(crate) struct ValidatorDriver {
 }
 
 /// Where the key and the genesis come from.
-enum Source {
+enum KeySource {
     /// The files of `[driver.quorum]`, whether or not they exist.
     Given,
     /// This directory inside the data directory.
@@ -64,10 +64,12 @@ impl ValidatorDriver {
         let path = store.map(|store| generated::path(data_dir, store));
         let invalid = |problem| crate::OpenError::Config { problem };
         let (setup, directory) = match (self.source(table, path.as_deref()), path) {
-            (Source::Given, _) => (Setup::read(self.home(), table), self.home().to_owned()),
-            (Source::Generated(path), _) => (generated::read(&path).map_err(String::from), path),
-            (Source::None, Some(path)) => return Err(invalid(KeyError::Missing { path }.into())),
-            (Source::None, None) => {
+            (KeySource::Given, _) => (Setup::read(self.home(), table), self.home().to_owned()),
+            (KeySource::Generated(path), _) => (generated::read(&path).map_err(String::from), path),
+            (KeySource::None, Some(path)) => {
+                return Err(invalid(KeyError::Missing { path }.into()));
+            }
+            (KeySource::None, None) => {
                 let problem = "it has no genesis, because it holds no data of driver quorum; \
                                check the path, or start the node"
                     .into();
@@ -84,7 +86,7 @@ impl ValidatorDriver {
     }
 
     /// `generated` is where the generated files of the data would be.
-    fn source(&self, table: &QuorumConfig, generated: Option<&Path>) -> Source {
+    fn source(&self, table: &QuorumConfig, generated: Option<&Path>) -> KeySource {
         let default = QuorumConfig::default();
         let files = [
             ("driver.quorum.genesis_file", &table.genesis_file, &default.genesis_file),
@@ -95,18 +97,18 @@ impl ValidatorDriver {
         // only if it differs from the default.
         let is_written = |key| matches!(self.config.origin(key), Origin::File { .. });
         if files.iter().any(|(key, file, default)| file != default || is_written(key)) {
-            return Source::Given;
+            return KeySource::Given;
         }
         if let Some(path) = generated.filter(|path| may_exist(path)) {
-            return Source::Generated(path.to_owned());
+            return KeySource::Generated(path.to_owned());
         }
         let records = ["founding", "founded"].map(|it| table.key_file.with_extension(it));
         let mut files = files.iter().map(|(_, file, _)| *file).chain(&records);
         let is_alone = !self.has_transport && self.config.node.members() == [self.node()];
         if is_alone && !files.any(|file| may_exist(&self.home().join(file))) {
-            Source::None
+            KeySource::None
         } else {
-            Source::Given
+            KeySource::Given
         }
     }
 
@@ -119,19 +121,19 @@ impl ValidatorDriver {
     /// `may_generate` requires that the data has no votes, and that the host holds its lock.
     fn driver(
         &self,
-        source: &Source,
+        source: &KeySource,
         path: &Path,
         may_generate: bool,
     ) -> Result<QuorumDriver, KeyError> {
         let setup = match source {
-            Source::Given => return Ok(QuorumDriver::in_directory(self.home())),
-            Source::Generated(path) => generated::read(path)?,
-            Source::None if self.config.node.durability == Durability::Memory => {
+            KeySource::Given => return Ok(QuorumDriver::in_directory(self.home())),
+            KeySource::Generated(path) => generated::read(path)?,
+            KeySource::None if self.config.node.durability == Durability::Memory => {
                 let setup = generated::random(&self.config)?;
                 self.in_memory.get_or_init(|| setup).clone()
             }
-            Source::None if may_generate => generated::create(&self.config, path)?,
-            Source::None => return Err(KeyError::Missing { path: path.to_owned() }),
+            KeySource::None if may_generate => generated::create(&self.config, path)?,
+            KeySource::None => return Err(KeyError::Missing { path: path.to_owned() }),
         };
         Ok(QuorumDriver::with_setups([(self.node(), setup)]))
     }
@@ -158,7 +160,7 @@ impl EngineDriver for ValidatorDriver {
         let source = self.source(table, Some(&path));
         let opened = self.driver(&source, &path, is_first_start)?.open(table, opening, out);
         let engine = opened.map_err(|problem| match source {
-            Source::Given if path.exists() => KeyError::Overridden { path, problem }.into(),
+            KeySource::Given if path.exists() => KeyError::Overridden { path, problem }.into(),
             _ => problem,
         })?;
         let status = engine.status();

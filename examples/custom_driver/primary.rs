@@ -111,7 +111,8 @@ impl EngineDriver for Primary {
     }
 
     fn take_for_decided(&self, _: NodeId, log: &mut Recovered) -> Result<(), String> {
-        log.decided = log.entries.iter().map(|it| (it.index, it.tag, Bytes::new())).collect();
+        log.decided =
+            log.entries.iter().map(|entry| (entry.index, entry.tag, Bytes::new())).collect();
         Ok(())
     }
 
@@ -360,7 +361,8 @@ impl Replica {
     /// Decides the entries that a majority has stored, and delivers those that this node has.
     fn decide(&mut self, out: &mut Output) {
         if self.is_primary() {
-            let mut stored: Vec<_> = self.followers.values().map(|it| it.stored).collect();
+            let mut stored: Vec<_> =
+                self.followers.values().map(|follower| follower.stored).collect();
             stored.push(self.stored());
             stored.sort_unstable();
             let on_majority = stored[(stored.len() - 1) / 2];
@@ -368,7 +370,9 @@ impl Replica {
             self.decided = self.decided.max(on_majority);
         }
         let until = self.decided.min(self.stored());
-        while let Some((_, entry)) = self.undelivered.pop_front_if(|(_, it)| it.index <= until) {
+        while let Some((_, entry)) =
+            self.undelivered.pop_front_if(|(_, entry)| entry.index <= until)
+        {
             let Entry { index, tag, .. } = entry;
             out.write(false, Record::Decide { index, tag, proof: Bytes::new() });
             self.delivered = index;

@@ -26,7 +26,7 @@ use crate::setup::arguments::CertsCommand;
 use crate::setup::{certs, init_cluster, revoke, rotate, token};
 use crate::stored_data::{backup, driver_command, recover, rehearse, restore, verify};
 use crate::tasks::Task;
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::{output, stderr};
 use crate::{events, program};
 
@@ -87,24 +87,24 @@ pub(crate) fn report(failure: &Failure) -> Exit {
 }
 
 /// Shows the progress of a command that can take long.
-fn show_progress(command: &Command) -> Option<Progress> {
+fn show_progress(command: &Command) -> Option<ProgressDisplay> {
     match command {
         // Lines that scroll by are progress enough.
         Command::Export(arguments) if arguments.out.is_none() && output::is_terminal() => None,
-        Command::Export(_) => Progress::of("exporting"),
+        Command::Export(_) => ProgressDisplay::of("exporting"),
         Command::Backup(arguments) if arguments.command.is_none() => {
-            Progress::of_files("backing up")
+            ProgressDisplay::of_files("backing up")
         }
-        Command::Backup(_) => Progress::of_files("reading backups"),
-        Command::Restore(_) => Progress::of_files("restoring"),
-        Command::Recover(_) => Progress::of_files("recovering"),
-        Command::Verify | Command::Audit(_) => Progress::of_files("verifying"),
-        Command::Rehearse(_) => Progress::of_files("rehearsing"),
-        Command::Driver(DriverCommand::Switch(_)) => Progress::of_files("switching"),
+        Command::Backup(_) => ProgressDisplay::of_files("reading backups"),
+        Command::Restore(_) => ProgressDisplay::of_files("restoring"),
+        Command::Recover(_) => ProgressDisplay::of_files("recovering"),
+        Command::Verify | Command::Audit(_) => ProgressDisplay::of_files("verifying"),
+        Command::Rehearse(_) => ProgressDisplay::of_files("rehearsing"),
+        Command::Driver(DriverCommand::Switch(_)) => ProgressDisplay::of_files("switching"),
         Command::Namespace(NamespaceCommand::List) => None,
-        Command::Namespace(_) => Progress::of("moving"),
+        Command::Namespace(_) => ProgressDisplay::of("moving"),
         Command::Member(arguments) if !matches!(arguments.command, MemberCommand::List) => {
-            Progress::of("changing members")
+            ProgressDisplay::of("changing members")
         }
         _ => None,
     }

@@ -30,7 +30,10 @@ use crate::{
 /// let node = Node::open(Config::in_memory()).await?;
 /// let replicator = node.replicator();
 /// let printer = replicator.subscribe_fn(Scope::All, Cursor::now(), |frames, _cursor| {
-///     Ok(frames.iter().for_each(|it| println!("{} in {}", it.position, it.frame.shard)))
+///     for accepted in frames {
+///         println!("{} in {}", accepted.position, accepted.frame.shard);
+///     }
+///     Ok(())
 /// }).await?;
 ///
 /// let put = Proposal::new(&ShardKey::new("acme", "tasks")?, Op::put(b"7", b"ship it").encode());

@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::cluster::SecretText;
 use super::sections::PLUGGED;
-use super::source::Source;
+use super::source::SourceText;
 use super::{Config, ConfigError, Origin, Sections, leaves, table, variables};
 
 /// Maximum size of a configuration file, to avoid reading a large data file passed by mistake.
@@ -26,7 +26,7 @@ pub(super) const BASE_DIR: &str = "base_dir";
 /// [environment](Self::environment) override it in call order, so the last one wins.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigBuilder {
-    source: Option<Source>,
+    source: Option<SourceText>,
     /// The file that the environment names. `source` takes precedence.
     default_file: Option<PathBuf>,
     settings: Vec<Setting>,
@@ -102,7 +102,7 @@ impl ConfigBuilder {
     /// directory.
     #[must_use]
     pub fn text(mut self, name: impl Into<String>, text: impl Into<Arc<str>>) -> Self {
-        self.source = Some(Source { name: name.into(), text: text.into(), directory: None });
+        self.source = Some(SourceText { name: name.into(), text: text.into(), directory: None });
         self
     }
 
@@ -176,7 +176,7 @@ impl ConfigBuilder {
 }
 
 /// Parses the common sections of a configuration text.
-pub(super) fn read(mut source: Source) -> Result<Config, ConfigError> {
+pub(super) fn read(mut source: SourceText) -> Result<Config, ConfigError> {
     let text = Arc::clone(&source.text);
     let mut root = DeTable::parse(&text)
         .map_err(|error| source.problem(error.span().unwrap_or(0..0), error.message().into()))?;

@@ -7,7 +7,7 @@ use toml::{Table, Value};
 
 use super::builder::{self, BASE_DIR};
 use super::sections::PLUGGED;
-use super::source::Source;
+use super::source::SourceText;
 use super::{Config, ConfigError, Origin, leaves, table};
 
 /// Why a configuration cannot be serialised.
@@ -38,7 +38,7 @@ impl<'de> Deserialize<'de> for Config {
 /// Leaves the ranges to the opening of the node, because the program may still add a secret.
 fn read(table: &Table) -> Result<Config, ConfigError> {
     let (name, text) = ("nested configuration".into(), table.to_string().into());
-    let mut config = builder::read(Source { name, text, directory: None })?;
+    let mut config = builder::read(SourceText { name, text, directory: None })?;
     config.follow_secret();
     Ok(config)
 }
@@ -82,7 +82,7 @@ fn written(config: &Config) -> Result<Table, Unwritable> {
 
 /// Returns the tables `[section.NAME]` by name.
 fn plugged(config: &Config, section: &str) -> Table {
-    let of_file = |source: &Source| source.text.parse::<Table>().ok()?.remove(section);
+    let of_file = |source: &SourceText| source.text.parse::<Table>().ok()?.remove(section);
     let mut tables = match config.source.as_ref().and_then(of_file) {
         Some(Value::Table(keys)) => keys,
         _ => Table::new(),

@@ -13,14 +13,14 @@ use super::origin::{Explained, Origin};
 
 /// A configuration text, and its name for error messages.
 #[derive(Clone, Debug)]
-pub(super) struct Source {
+pub(super) struct SourceText {
     pub(super) name: String,
     pub(super) text: Arc<str>,
     /// The base for relative paths; `None` means the working directory.
     pub(super) directory: Option<PathBuf>,
 }
 
-impl Source {
+impl SourceText {
     pub(super) fn note_origins(
         &self,
         path: &str,

@@ -13,12 +13,12 @@ use quorate_replicator::{Backend, Bytes, GroupStatus, NodeId, PeerState};
 use quorate_transport_quic::{Introductions, PeerStatus};
 use tokio::time::{Instant, sleep};
 
-use super::problems::{self, GRACE_PERIOD, Troubles};
+use super::problems::{self, FormingProblems, GRACE_PERIOD};
 use super::settings::{Answers, Settings, introduce};
 use crate::network::Network;
 use crate::problem_kind::ProblemKind;
 use crate::problems::Reports;
-use crate::stage_task::{End, Life};
+use crate::stage_task::{End, StageTask};
 use crate::start_file::{BoundFile, StartFile};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -40,19 +40,19 @@ const MISSES_MAX: u32 = 2;
 const REPEATS_MAX: u32 = 10;
 
 #[derive(Debug)]
-pub(super) struct Tender {
+pub(super) struct MemberSync {
     node: NodeId,
     settings: Settings,
     network: Arc<Network>,
     /// Weak, so that a dropped node stops.
     backend: Weak<dyn Backend>,
     began: Instant,
-    life: Arc<Life>,
-    state: Mutex<State>,
+    life: Arc<StageTask>,
+    state: Mutex<SyncState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct SyncState {
     book: AddressBook,
     healer: Healer,
     /// The founding that this node wants to join.
@@ -82,19 +82,19 @@ struct Observed {
     may_be_copy: bool,
 }
 
-impl Tender {
+impl MemberSync {
     pub(super) fn new(
         settings: Settings,
         mut book: AddressBook,
         network: &Arc<Network>,
         backend: &Arc<dyn Backend>,
-        life: Arc<Life>,
+        life: Arc<StageTask>,
     ) -> Self {
         let node = network.node();
         if !settings.cluster.advertise.is_empty() {
             book.set_own(node, &settings.cluster.advertise);
         }
-        let state = Mutex::new(State {
+        let state = Mutex::new(SyncState {
             book,
             healer: Healer::new(SILENCE),
             dialled: BTreeSet::new(),
@@ -112,7 +112,7 @@ impl Tender {
         founding: BoundFile,
         reports: Arc<Reports>,
     ) {
-        let troubles = Troubles::new(Arc::clone(&reports));
+        let troubles = FormingProblems::new(Arc::clone(&reports));
         tokio::join!(
             self.keep_introducing(addresses, founding, troubles),
             self.keep_healing(&reports)
@@ -123,7 +123,7 @@ impl Tender {
         &self,
         mut addresses: StartFile,
         mut founding: BoundFile,
-        mut troubles: Troubles,
+        mut troubles: FormingProblems,
     ) -> Option<()> {
         let mut rounds = Pacing { last: self.began, misses: 0, repeats: REPEATS_MAX };
         loop {
@@ -228,7 +228,7 @@ impl Tender {
                 (self.introduction(&observed), observed);
             connected.insert(self.node);
             let planned = {
-                let State { book, healer, .. } = &mut *self.state.lock();
+                let SyncState { book, healer, .. } = &mut *self.state.lock();
                 healer.hear(self.began.elapsed(), &own);
                 healer.plan(self.began.elapsed(), &groups, &connected, book)
             };
@@ -319,7 +319,7 @@ impl Tender {
         } else if !own.believes(theirs) {
             return;
         }
-        let State { book, healer, .. } = &mut *self.state.lock();
+        let SyncState { book, healer, .. } = &mut *self.state.lock();
         healer.hear(self.began.elapsed(), theirs);
         book.merge(Some(self.node), &theirs.addresses);
         let peers = theirs.peers_for(&observed.groups[0]);
@@ -379,7 +379,7 @@ impl Tender {
     }
 }
 
-impl Introductions for Tender {
+impl Introductions for MemberSync {
     fn answer(&self, message: &[u8]) -> Result<Bytes, String> {
         let theirs = Introduction::decode(message).map_err(|error| error.to_string())?;
         let observed = self.observe().ok_or("the node is shutting down")?;

@@ -14,12 +14,12 @@ use crate::problems::Reports;
 /// How long a condition must last before the node reports it as a problem.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
-pub(super) struct Troubles {
+pub(super) struct FormingProblems {
     pub(super) reports: Arc<Reports>,
     since: BTreeMap<ProblemKind, Instant>,
 }
 
-impl Troubles {
+impl FormingProblems {
     pub(super) const fn new(reports: Arc<Reports>) -> Self {
         Self { reports, since: BTreeMap::new() }
     }

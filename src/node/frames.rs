@@ -132,7 +132,7 @@ impl<S: ?Sized> Node<S> {
     /// let node = Node::open_with(Config::in_memory(), Stateless).await?;
     /// let (sender, payloads) = std::sync::mpsc::channel();
     /// let subscription = node.subscribe(Scope::All, Cursor::now(), move |frames, _cursor| {
-    ///     frames.iter().try_for_each(|it| Ok(sender.send(it.frame.payload.clone())?))
+    ///     frames.iter().try_for_each(|next| Ok(sender.send(next.frame.payload.clone())?))
     /// }).await?;
     ///
     /// let frame = node.frame(&ShardKey::new("acme", "audit")?, "Ada has logged in");

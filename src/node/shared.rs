@@ -46,7 +46,7 @@ pub(super) struct Shared {
     pub(super) directory: Directory,
     pub(super) opened_at: std::time::SystemTime,
     #[cfg(feature = "quic")]
-    pub(super) life: Arc<crate::stage_task::Life>,
+    pub(super) life: Arc<crate::stage_task::StageTask>,
     /// `None` unless the node has a cluster's secret.
     #[cfg(all(feature = "raft", feature = "quic"))]
     pub(super) renewer: Option<Arc<crate::forming::Renewer>>,

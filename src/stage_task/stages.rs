@@ -21,13 +21,13 @@ const READY: Stage = Stage::Serving { awaits_vote: false };
 
 #[derive(Debug)]
 pub(super) struct Stages {
-    progress: Progress,
+    progress: StartProgress,
     /// The version of the policy in the last process that had caught up, if any had.
     known_policy: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
+enum StartProgress {
     /// The node may lack rules and revocations from before its start.
     Behind,
     CaughtUp,
@@ -75,9 +75,9 @@ impl Stages {
     pub(super) fn new(stored: Option<&str>, lists_node: bool) -> Self {
         Self {
             progress: match stored {
-                Some(REMOVED) => Progress::Ended(End::Removed),
-                Some(DAMAGED) => Progress::Ended(End::Damaged),
-                _ => Progress::Behind,
+                Some(REMOVED) => StartProgress::Ended(End::Removed),
+                Some(DAMAGED) => StartProgress::Ended(End::Damaged),
+                _ => StartProgress::Behind,
             },
             known_policy: match stored {
                 Some(text) => text.strip_prefix(CAUGHT_UP).and_then(|it| it.parse().ok()),
@@ -93,11 +93,11 @@ impl Stages {
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.progress == Progress::Settled
+        self.progress == StartProgress::Settled
     }
 
     pub(super) const fn has_ended(&self) -> bool {
-        matches!(self.progress, Progress::Ended(_))
+        matches!(self.progress, StartProgress::Ended(_))
     }
 
     /// Returns the stage after `event`.
@@ -107,31 +107,33 @@ impl Stages {
             Event::Ended(_) => Observation::default(),
         };
         self.progress = match (self.progress, event) {
-            (Progress::Ended(end), _) | (_, Event::Ended(end)) => Progress::Ended(end),
-            _ if seen.is_removed => Progress::Ended(End::Removed),
-            (Progress::Behind, Event::Observed(_)) | (Progress::Settled, _) => self.progress,
-            _ if seen.lacks_vote || seen.is_outsider => Progress::CaughtUp,
-            _ => Progress::Settled,
+            (StartProgress::Ended(end), _) | (_, Event::Ended(end)) => StartProgress::Ended(end),
+            _ if seen.is_removed => StartProgress::Ended(End::Removed),
+            (StartProgress::Behind, Event::Observed(_)) | (StartProgress::Settled, _) => {
+                self.progress
+            }
+            _ if seen.lacks_vote || seen.is_outsider => StartProgress::CaughtUp,
+            _ => StartProgress::Settled,
         };
         let lacks_rules = self.known_policy.is_none_or(|known| seen.policy_version < known);
         match self.progress {
-            Progress::Behind if lacks_rules && seen.awaits_addition => Stage::Waiting,
-            Progress::Behind if lacks_rules => Stage::CatchingUp,
+            StartProgress::Behind if lacks_rules && seen.awaits_addition => Stage::Waiting,
+            StartProgress::Behind if lacks_rules => Stage::CatchingUp,
             // Admit requests, so that writes fail at once with the halt as their reason.
-            Progress::Behind if seen.is_halted => READY,
-            Progress::Behind => Stage::Resuming,
-            Progress::CaughtUp => Stage::Serving { awaits_vote: true },
-            Progress::Settled if !seen.is_outsider => READY,
-            Progress::Settled | Progress::Ended(End::Removed) => Stage::Removed,
-            Progress::Ended(End::Damaged) => Stage::Damaged,
+            StartProgress::Behind if seen.is_halted => READY,
+            StartProgress::Behind => Stage::Resuming,
+            StartProgress::CaughtUp => Stage::Serving { awaits_vote: true },
+            StartProgress::Settled if !seen.is_outsider => READY,
+            StartProgress::Settled | StartProgress::Ended(End::Removed) => Stage::Removed,
+            StartProgress::Ended(End::Damaged) => Stage::Damaged,
         }
     }
 
     /// Returns the text to store in `stage`, or `None` if the stored one must stay.
     pub(super) fn text(&self, stage: Stage, policy_version: u64) -> Option<String> {
         match (self.progress, stage) {
-            (Progress::Ended(End::Damaged), _) => Some(DAMAGED.into()),
-            (Progress::Ended(End::Removed), _) => Some(REMOVED.into()),
+            (StartProgress::Ended(End::Damaged), _) => Some(DAMAGED.into()),
+            (StartProgress::Ended(End::Removed), _) => Some(REMOVED.into()),
             (_, Stage::Serving { .. }) => Some(format!("{CAUGHT_UP}{policy_version}")),
             _ => self.known_policy.is_none().then(|| NEW.into()),
         }

@@ -50,7 +50,7 @@ use self::fetches::Fetches;
 pub(crate) use self::messages::{Summary, is_pre_vote_request, is_urgent, summarize};
 #[cfg(test)]
 pub(crate) use self::messages::{format_change, format_message};
-pub(crate) use self::progress::{Progress, ReplicationState};
+pub(crate) use self::progress::{ReplicationProgress, ReplicationState};
 use self::proposals::Proposals;
 use self::store::Store;
 pub(crate) use self::wire::{read_message, write_message};
@@ -326,8 +326,8 @@ impl Core {
     }
 
     /// Returns a member's progress, or `None` unless this node is the leader.
-    pub(crate) fn progress(&self, raft_id: RaftId) -> Option<Progress> {
-        Progress::of(&self.raw.raft, raft_id)
+    pub(crate) fn progress(&self, raft_id: RaftId) -> Option<ReplicationProgress> {
+        ReplicationProgress::of(&self.raw.raft, raft_id)
     }
 
     /// Returns whether all entries are committed and applied, no membership change is running, and

@@ -24,7 +24,7 @@ use crate::errors::refused;
 use crate::failover::Failover;
 use crate::head::{Envelope, Head};
 use crate::hello::Hello;
-use crate::identity::{HelloSender, LocalNode, Participation, State};
+use crate::identity::{HelloSender, LocalNode, Participation, ParticipationState};
 use crate::peers::{Peers, Sender};
 use crate::reads::Reads;
 use crate::sleep::Sleep;
@@ -329,10 +329,10 @@ impl RaftEngine {
 
     fn request(&mut self, ticket: u64, request: Admin, out: &mut Output) {
         match self.participation.state_mut() {
-            State::NonMember(non_member) => {
+            ParticipationState::NonMember(non_member) => {
                 out.admin.push((ticket, Err(refused(non_member.reason()))))
             }
-            State::Member(core) => {
+            ParticipationState::Member(core) => {
                 let probe = self.admin.start(core, &self.peers, self.now, ticket, request, out);
                 if let Some(joining) = probe {
                     self.hellos.query(core, joining, out);
@@ -466,8 +466,10 @@ impl Engine for RaftEngine {
 
     fn status(&self) -> EngineStatus {
         match self.participation.state() {
-            State::NonMember(non_member) => status::of_non_member(non_member.reason()),
-            State::Member(core) => status::of_member(core, &self.peers, &self.sleep, self.now),
+            ParticipationState::NonMember(non_member) => status::of_non_member(non_member.reason()),
+            ParticipationState::Member(core) => {
+                status::of_member(core, &self.peers, &self.sleep, self.now)
+            }
         }
     }
 

@@ -10,4 +10,4 @@ mod participation;
 
 pub(crate) use self::hellos::HelloSender;
 pub(crate) use self::local_node::LocalNode;
-pub(crate) use self::participation::{Participation, State};
+pub(crate) use self::participation::{Participation, ParticipationState};

@@ -172,8 +172,10 @@ impl Database for Shop {
         sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, 2 * ANSWER_BYTES_MAX as i32)?;
         sql.set_limit(Limit::SQLITE_LIMIT_COLUMN, 32)?;
         let pages = "SELECT rootpage FROM sqlite_schema WHERE tbl_name IN ('items', 'orders')";
-        let pages: Vec<i64> =
-            sql.prepare(pages)?.query_map([], |it| it.get(0))?.collect::<rusqlite::Result<_>>()?;
+        let pages: Vec<i64> = sql
+            .prepare(pages)?
+            .query_map([], |row| row.get(0))?
+            .collect::<rusqlite::Result<_>>()?;
         sql.authorizer(Some(only_reads_of_the_shop))?;
         let (began, mut steps, sorts) = (Instant::now(), 0, may_sort(&sql, &select, &pages)?);
         if sorts {
@@ -217,7 +219,9 @@ fn only_reads_of_the_shop(request: AuthContext<'_>) -> Authorization {
 /// of `pages`, because SQLite does not ask the authorizer about the columns of a `NATURAL JOIN`.
 fn may_sort(sql: &Connection, select: &str, pages: &[i64]) -> Result<bool> {
     let (mut program, mut sorts) = (sql.prepare(&format!("EXPLAIN {select}"))?, false);
-    for step in program.query_map([], |it| Ok((it.get::<_, String>(1)?, it.get::<_, i64>(3)?)))? {
+    for step in
+        program.query_map([], |row| Ok((row.get::<_, String>(1)?, row.get::<_, i64>(3)?)))?
+    {
         let (operation, page) = step?;
         match &*operation {
             "SorterOpen" | "OpenEphemeral" | "OpenAutoindex" => sorts = true,

@@ -141,7 +141,13 @@ impl Place {
             let expected = Some(shop.query(select.into()).await.unwrap());
             for node in self.nodes.keys() {
                 let read = || Shop::query(&self.data(*node, "database/g0/shop.db"), select.into());
-                until("the tables are equal", PATIENCE, || read().ok(), |it| *it == expected).await;
+                until(
+                    "the tables are equal",
+                    PATIENCE,
+                    || read().ok(),
+                    |tables| *tables == expected,
+                )
+                .await;
             }
         }
     }
@@ -271,8 +277,8 @@ fn query_can_neither_outlast_its_time_nor_fill_the_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_order_is_placed_once_while_random_nodes_are_killed() {
-    let seed =
-        env::var("QUORATE_TEST_SEED").map_or_else(|_| fastrand::u64(..), |it| it.parse().unwrap());
+    let seed = env::var("QUORATE_TEST_SEED")
+        .map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
     println!("QUORATE_TEST_SEED={seed}");
     let (mut random, mut place) = (fastrand::Rng::with_seed(seed), Place::cluster());
     let (client, shop) = place.connect().await;

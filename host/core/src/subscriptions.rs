@@ -10,18 +10,18 @@ mod retained;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_replicator::planted;
-use quorate_replicator::{Accepted, BatchFrame, Cursor, GroupId, Position, Scope, SubscribeError};
+use quorate_replicator::{
+    Accepted, BatchFrame, Cursor, GroupId, Position, Scope, SubscribeError, planted,
+};
 use quorate_storage::{Entry, Index};
 
 use crate::effects::{Fetch, FetchFor, Fetched};
 use crate::frames::hashed_frame::cost;
 use crate::kept::reader::KeptRead;
 use crate::kept::{KeptFrame, Place};
-use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
-
 use crate::state::GroupState;
 use crate::state::omissions::is_void;
+use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 pub(crate) use retained::Retained;
 
 /// Maximum number of frames per chunk.
@@ -41,11 +41,11 @@ struct Subscriber {
     scope: Scope,
     /// The index and slot up to which frames have been delivered.
     cursor: Place,
-    state: State,
+    state: SubscriberState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum SubscriberState {
     /// The subscription began later than its cursor, and must report that in an empty chunk.
     Advanced,
     /// The subscriber has handled all delivered chunks.
@@ -116,7 +116,7 @@ impl Subscriptions {
             Some(asked) => cursor > (asked.index, asked.slot),
             None => cursor.0 > 0 && !from.is_from_now(),
         };
-        let state = if is_advanced { State::Advanced } else { State::Ready };
+        let state = if is_advanced { SubscriberState::Advanced } else { SubscriberState::Ready };
         self.subscribers.insert(id, Subscriber { scope, cursor, state });
         Ok(id)
     }
@@ -132,8 +132,8 @@ impl Subscriptions {
     /// Records that the subscriber has handled its chunk.
     pub(crate) fn handled(&mut self, id: SubscriptionId) {
         if let Some(subscriber) = self.subscribers.get_mut(&id) {
-            assert_eq!(subscriber.state, State::Handling, "one chunk at a time");
-            subscriber.state = State::Ready;
+            assert_eq!(subscriber.state, SubscriberState::Handling, "one chunk at a time");
+            subscriber.state = SubscriberState::Ready;
         }
     }
 
@@ -188,8 +188,8 @@ impl Subscriptions {
     /// Clears the cache when a snapshot replaces batches that were never applied locally.
     pub(crate) fn gap(&mut self) {
         let subscribers = self.subscribers.values_mut();
-        for subscriber in subscribers.filter(|it| it.state == State::AwaitingSnapshot) {
-            subscriber.state = State::Ready;
+        for subscriber in subscribers.filter(|it| it.state == SubscriberState::AwaitingSnapshot) {
+            subscriber.state = SubscriberState::Ready;
         }
         planted!(SubscriptionGap, return);
         self.recent.clear();
@@ -223,12 +223,12 @@ impl Subscriptions {
         let first_recent = self.recent.front().map(|batch| batch.index);
         let (group, recent) = (self.group, &self.recent);
         for (id, subscriber) in &mut self.subscribers {
-            if subscriber.state == State::Advanced {
-                subscriber.state = State::Ready;
+            if subscriber.state == SubscriberState::Advanced {
+                subscriber.state = SubscriberState::Ready;
                 let reached = retained.state.position_at(subscriber.cursor);
                 chunks.push(Chunk { subscription: *id, frames: Vec::new(), reached });
             }
-            if !matches!(subscriber.state, State::Ready | State::Behind)
+            if !matches!(subscriber.state, SubscriberState::Ready | SubscriberState::Behind)
                 || subscriber.cursor >= (applied, u32::MAX)
             {
                 continue;
@@ -240,8 +240,10 @@ impl Subscriptions {
                 subscriber.cursor.0.max(1)
             };
             let Some(first) = first_recent.filter(|first| *first <= from) else {
-                let was = std::mem::replace(&mut subscriber.state, State::Fetching);
-                if was == State::Behind || from < retained.log.first() && retained.has_kept() {
+                let was = std::mem::replace(&mut subscriber.state, SubscriberState::Fetching);
+                if was == SubscriberState::Behind
+                    || from < retained.log.first() && retained.has_kept()
+                {
                     let (index, slot) = subscriber.cursor;
                     let (reader, range) = (FetchFor::Kept(*id, slot), index..applied + 1);
                     fetches.push(Fetch { reader, range, bytes_max: FETCH_BYTES });
@@ -252,7 +254,7 @@ impl Subscriptions {
                 fetches.push(Fetch { reader, range: from..until, bytes_max: FETCH_BYTES });
                 continue;
             };
-            subscriber.state = State::Ready;
+            subscriber.state = SubscriberState::Ready;
             let skip = usize::try_from(from - first).expect("recent batches are in memory");
             let batches =
                 recent.iter().skip(skip).map(|it| (it.index, &it.accepted[..], &it.omitted[..]));
@@ -274,8 +276,8 @@ impl Subscriptions {
         ended: &mut Vec<(SubscriptionId, SubscriptionEndReason)>,
     ) -> Result<(), String> {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return Ok(()) };
-        assert_eq!(subscriber.state, State::Fetching, "a fetch is in progress");
-        subscriber.state = State::Ready;
+        assert_eq!(subscriber.state, SubscriberState::Fetching, "a fetch is in progress");
+        subscriber.state = SubscriberState::Ready;
         let Position { epoch, index: applied, .. } = retained.state.position();
         // The omitted slots of an entry are forgotten once the entry is trimmed.
         let is_retained = |(entry, _): &(Entry, _)| entry.index >= retained.log.first();
@@ -289,15 +291,15 @@ impl Subscriptions {
                 chunks.extend(subscriber.take(id, self.group, epoch, batches));
             }
             Fetched::Trimmed(first) if first > applied + 1 => {
-                subscriber.state = State::AwaitingSnapshot;
+                subscriber.state = SubscriberState::AwaitingSnapshot;
             }
             Fetched::Entries(_) | Fetched::Trimmed(_) if retained.has_kept() => {
-                subscriber.state = State::Behind;
+                subscriber.state = SubscriberState::Behind;
             }
             Fetched::Entries(_) | Fetched::Trimmed(_) => end = Some(retained.end_as_compacted()),
             // The snapshot is on the disk, and not yet in the state.
             Fetched::Kept(Ok(read)) if read.checkpoint > applied => {
-                subscriber.state = State::AwaitingSnapshot;
+                subscriber.state = SubscriberState::AwaitingSnapshot;
             }
             Fetched::Kept(Ok(KeptRead { next: Some((frames, reached)), .. }))
                 if reached > subscriber.cursor =>
@@ -305,7 +307,7 @@ impl Subscriptions {
                 chunks.push(subscriber.take_kept(id, frames, reached, retained.state));
             }
             Fetched::Kept(Ok(_)) if retained.awaits_snapshot() => {
-                subscriber.state = State::AwaitingSnapshot;
+                subscriber.state = SubscriberState::AwaitingSnapshot;
             }
             // A newer checkpoint was stored during the read.
             Fetched::Kept(Ok(read)) if read.checkpoint < retained.checkpoint => {}
@@ -361,7 +363,7 @@ impl Subscriber {
             return None;
         }
         if !frames.is_empty() {
-            self.state = State::Handling;
+            self.state = SubscriberState::Handling;
         }
         let reached = Position { group, epoch, index: self.cursor.0, slot: u32::MAX };
         Some(Chunk { subscription: id, frames, reached })
@@ -382,7 +384,7 @@ impl Subscriber {
         self.cursor = reached;
         planted!(LogResumesEarly, self.cursor = (reached.0, 0));
         if !frames.is_empty() {
-            self.state = State::Handling;
+            self.state = SubscriberState::Handling;
         }
         Chunk { subscription: id, frames, reached: state.position_at(reached) }
     }

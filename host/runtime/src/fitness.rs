@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quorate_replicator::{GroupStatus, NodeId};
 
-pub(crate) use self::disk_condition::Trouble;
+pub(crate) use self::disk_condition::DiskCondition;
 use self::flushes::Flushes;
 use self::policy::{Facts, Peer};
 pub(crate) use self::policy::{LogSpeed, Shortage, Verdict};
@@ -54,7 +54,7 @@ pub(crate) struct Fitness {
     installs: BTreeMap<usize, Duration>,
     snapshot_at: Duration,
     /// The troubles that peers have reported, each with its sender and time.
-    reports: Vec<(NodeId, Trouble, Duration)>,
+    reports: Vec<(NodeId, DiskCondition, Duration)>,
     /// The peers that this node sees lagging.
     behind: BTreeSet<NodeId>,
     pub(crate) verdict: Verdict,
@@ -116,9 +116,9 @@ impl Fitness {
         self.snapshot_at = self.now;
     }
 
-    pub(crate) fn reported(&mut self, peer: NodeId, trouble: Trouble) {
+    pub(crate) fn reported(&mut self, peer: NodeId, trouble: DiskCondition) {
         let is_known = self.reports.iter().any(|it| (it.0, it.1) == (peer, trouble));
-        if matches!(trouble, Trouble::Shortage(_)) && !is_known {
+        if matches!(trouble, DiskCondition::Shortage(_)) && !is_known {
             self.due_at = self.now;
         }
         self.reports.retain(|(from, earlier, _)| *from != peer || !trouble.replaces(*earlier));
@@ -126,14 +126,14 @@ impl Fitness {
     }
 
     /// Returns what the next heartbeat must report.
-    pub(crate) fn troubles(&self) -> impl Iterator<Item = Trouble> {
+    pub(crate) fn troubles(&self) -> impl Iterator<Item = DiskCondition> {
         let shortage = Some(self.verdict.own).filter(|it| *it != Shortage::None);
-        let flushes = self.flushes.report(self.now).map(Trouble::Flushes);
-        let stalled = self.flushes.is_stalled(self.now).then_some(Trouble::Stalled);
+        let flushes = self.flushes.report(self.now).map(DiskCondition::Flushes);
+        let stalled = self.flushes.is_stalled(self.now).then_some(DiskCondition::Stalled);
         // The log goes on during an install, so the peers cannot see that nothing is applied.
-        let behind = (!self.installs.is_empty()).then_some(Trouble::Behind(self.node));
-        let own = [shortage.map(Trouble::Shortage), flushes, stalled, behind];
-        own.into_iter().flatten().chain(self.behind.iter().copied().map(Trouble::Behind))
+        let behind = (!self.installs.is_empty()).then_some(DiskCondition::Behind(self.node));
+        let own = [shortage.map(DiskCondition::Shortage), flushes, stalled, behind];
+        own.into_iter().flatten().chain(self.behind.iter().copied().map(DiskCondition::Behind))
     }
 
     pub(crate) fn is_due(&self) -> bool {
@@ -157,7 +157,8 @@ impl Fitness {
         self.due_at = now + CHECK_INTERVAL;
         self.reports.retain(|(.., at)| now < *at + REPORT_LIFETIME);
         // Two leaders would otherwise keep each other reporting who is behind.
-        let is_troubled = |(_, it, _): &(_, Trouble, _)| !matches!(it, Trouble::Behind(_));
+        let is_troubled =
+            |(_, it, _): &(_, DiskCondition, _)| !matches!(it, DiskCondition::Behind(_));
         let is_troubled =
             slow_log.is_some() || self.shortage.is_some() || self.reports.iter().any(is_troubled);
         let heard;
@@ -173,7 +174,7 @@ impl Fitness {
             full_for: self.full_since.map_or(Duration::ZERO, |since| now - since),
             installing_for: self.installs.values().min().map_or(Duration::ZERO, |it| now - *it),
             since_snapshot: now - self.snapshot_at,
-            is_behind: self.reports.iter().any(|it| it.1 == Trouble::Behind(self.node)),
+            is_behind: self.reports.iter().any(|it| it.1 == DiskCondition::Behind(self.node)),
             was_dispensable: self.verdict.is_dispensable,
             slow_log,
             peers: &peers,
@@ -192,12 +193,12 @@ impl Fitness {
         let mut peer = Peer { is_behind: self.behind.contains(&node), ..Peer::new(node) };
         for (from, trouble, _) in &self.reports {
             match *trouble {
-                Trouble::Behind(lagging) => peer.is_behind |= lagging == node,
+                DiskCondition::Behind(lagging) => peer.is_behind |= lagging == node,
                 _ if *from != node => {}
-                Trouble::Shortage(shortage) => peer.shortage = shortage,
-                Trouble::Flushes(time) => peer.flush_time = time,
-                Trouble::Stalled => peer.is_stalled = true,
-                Trouble::Stopped => return None,
+                DiskCondition::Shortage(shortage) => peer.shortage = shortage,
+                DiskCondition::Flushes(time) => peer.flush_time = time,
+                DiskCondition::Stalled => peer.is_stalled = true,
+                DiskCondition::Stopped => return None,
             }
         }
         Some(peer)

@@ -67,7 +67,7 @@ use format::{
 use group_log::{GAP_MAX, GroupLog};
 use paths::segment_name;
 use recovery::{Recovery, recover};
-use shared::{Shared, State};
+use shared::{LogState, Shared};
 use spares::{Spare, Spares};
 
 /// How much of an old segment is copied forward in one step of maintenance.
@@ -218,7 +218,7 @@ impl Log {
                 .map_err(LogError::io("create its directory"))?;
         }
         let next_lsn = found.end.as_ref().map_or(1, |end| end.next_lsn);
-        let state = State {
+        let state = LogState {
             groups: found.groups,
             files: found.files,
             cache: found.cache,
@@ -980,7 +980,7 @@ fn activate(
         disk.sync_dir(LOG_DIR)
     };
     begin().map_err(|error| shared.fault(&format!("begin segment {segment}: {error}")))?;
-    let State { files, first_lsns, .. } = &mut *shared.state();
+    let LogState { files, first_lsns, .. } = &mut *shared.state();
     files.insert(segment, Arc::clone(&file));
     first_lsns.retain(|known, _| files.contains_key(known));
     first_lsns.insert(segment, first_lsn);

@@ -56,10 +56,10 @@ use tokio::time::Instant;
 use self::chunk::{Answer, Chunk, ChunkResult};
 use self::cursor::Location;
 use self::pass::{PASS_PAUSE, Pace};
-use self::progress::Progress;
+use self::progress::ImportProgress;
 use self::rate_limit::RateLimit;
 use self::session::{Earlier, Session};
-use self::source::{Record, Source};
+use self::source::{ImportSource, Record};
 use self::summary::Summary;
 use self::window::{CHUNK_BYTES, WINDOW_BYTES, WINDOW_FRAMES, Window};
 use crate::cli::{ImportArgs, Output};
@@ -84,7 +84,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Failure> {
     // Check first, so that an unreadable file does not leave an empty data directory behind.
-    let source = Source::new(open_regular(&arguments.file)?, arguments)?;
+    let source = ImportSource::new(open_regular(&arguments.file)?, arguments)?;
     let state_dir = match &arguments.state {
         Some(state) => state.clone(),
         None => spec.import_state()?,
@@ -124,10 +124,11 @@ fn open_regular(file: &Path) -> Result<File, Failure> {
 async fn import(
     backend: &Arc<dyn Backend>,
     state_dir: Option<&Path>,
-    source: Source<'_>,
+    source: ImportSource<'_>,
     within: Duration,
 ) -> Result<Summary, Failure> {
-    let (Source { options, digest, bytes_total, .. }, identity) = (&source, source.identity());
+    let (ImportSource { options, digest, bytes_total, .. }, identity) =
+        (&source, source.identity());
     let (options, digest, bytes_total) = (*options, *digest, *bytes_total);
     let status = backend.status();
     let (session, resumed) = Session::begin(backend, state_dir, &identity, options, within)?;
@@ -142,7 +143,7 @@ async fn import(
         session,
         window: Window::default(),
         rate_limit: options.rate.map(RateLimit::new),
-        progress: Progress::new(bytes_total, options.report_every),
+        progress: ImportProgress::new(bytes_total, options.report_every),
         summary: Summary::new(&options.file, &digest, resumed, &status),
     };
     import.source.notes().iter().for_each(|note| import.progress.log(note));
@@ -178,7 +179,7 @@ struct OpenLine {
 #[derive(Debug)]
 struct Import<'a> {
     file: &'a Path,
-    source: Source<'a>,
+    source: ImportSource<'a>,
     /// The number of the last valid line that was read.
     last_read: u64,
     /// Lines that have been read and must wait for a later chunk, in their order.
@@ -191,7 +192,7 @@ struct Import<'a> {
     session: Session<'a>,
     window: Window,
     rate_limit: Option<RateLimit>,
-    progress: Progress,
+    progress: ImportProgress,
     summary: Summary,
 }
 
@@ -476,7 +477,7 @@ mod tests {
         options: &ImportArgs,
         within: Duration,
     ) -> Result<Summary, Failure> {
-        let source = Source::new(open_regular(&options.file)?, options)?;
+        let source = ImportSource::new(open_regular(&options.file)?, options)?;
         super::import(backend, state_dir, source, within).await
     }
 

@@ -21,7 +21,7 @@ struct SessionState {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ScriptState {
     sessions: BTreeMap<SessionId, SessionState>,
     /// Every frame that was applied, in order.
     applied: Vec<Frame>,
@@ -36,7 +36,7 @@ struct State {
     is_limited: bool,
 }
 
-impl State {
+impl ScriptState {
     fn chance(&mut self, one_in: u64) -> bool {
         // xorshift64*: good enough to choose faults, and the same on every machine.
         self.random ^= self.random >> 12;
@@ -121,11 +121,14 @@ fn stopped() -> ProposeError {
 
 /// The script of the fault-injecting backend.
 #[derive(Debug)]
-pub(crate) struct Scripted(Mutex<State>);
+pub(crate) struct Scripted(Mutex<ScriptState>);
 
 impl Scripted {
     pub(crate) fn new(seed: u64) -> Arc<FakeReplicator<Self>> {
-        FakeReplicator::new(Self(Mutex::new(State { random: seed | 1, ..State::default() })))
+        FakeReplicator::new(Self(Mutex::new(ScriptState {
+            random: seed | 1,
+            ..ScriptState::default()
+        })))
     }
 
     /// Stops the node after this many more frames. `None` keeps it running.

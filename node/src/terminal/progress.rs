@@ -18,9 +18,9 @@ static SHOWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
 /// Shows the line until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Progress(());
+pub(crate) struct ProgressDisplay(());
 
-impl Progress {
+impl ProgressDisplay {
     /// Shows an activity with its duration, and with the latest [`report`].
     pub(crate) fn of(activity: &str) -> Option<Self> {
         Self::show(&format!("{{spinner}} {activity}  {{elapsed}}  {{wide_msg}}"), None)
@@ -59,7 +59,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressDisplay {
     fn drop(&mut self) {
         shown().take().iter().for_each(ProgressBar::finish_and_clear);
     }

@@ -24,13 +24,13 @@ pub type RunningRead = Pin<Box<dyn Future<Output = Result<Bytes, ReadError>> + S
 /// A read-write lock that asynchronous reads share, and that the host takes to apply batches.
 #[derive(Debug, Default)]
 pub struct ReadGate {
-    state: Mutex<State>,
+    state: Mutex<GateState>,
     emptied: Condvar,
     run: OnceLock<fn(Read) -> RunningRead>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct GateState {
     readers: usize,
     /// Whether the host is applying batches, or is waiting for reads to end so that it can.
     is_closed: bool,
@@ -106,7 +106,7 @@ impl ReadGate {
         Applying(self)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, GateState> {
         self.state.lock()
     }
 }

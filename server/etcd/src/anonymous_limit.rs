@@ -22,9 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The latest requests. Dropping an entry ends its request.
 #[derive(Debug, Default)]
-pub(crate) struct Strangers(Mutex<VecDeque<oneshot::Sender<()>>>);
+pub(crate) struct AnonymousLimit(Mutex<VecDeque<oneshot::Sender<()>>>);
 
-impl Strangers {
+impl AnonymousLimit {
     pub(crate) async fn receive<T: Message + Json>(&self, mut input: Input) -> Result<T, Status> {
         let message = tokio::select! {
             biased;

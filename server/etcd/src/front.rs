@@ -21,7 +21,7 @@ use quorate_http::{Connection, ValidToken};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
-use crate::anonymous_limit::Strangers;
+use crate::anonymous_limit::AnonymousLimit;
 use crate::errors::{
     DENIED, INVALID_TOKEN, NO_LEADER, NO_PASSWORDS, NO_USER, STOPPED, TIMED_OUT, TOO_MANY_REQUESTS,
     WRONG_PASSWORD,
@@ -62,7 +62,7 @@ pub(crate) struct Front {
     client_timeout: Duration,
     has_tokens: bool,
     tenants: Mutex<BTreeMap<Box<str>, Admitted>>,
-    strangers: Strangers,
+    strangers: AnonymousLimit,
 }
 
 impl Front {
@@ -79,7 +79,7 @@ impl Front {
             client_timeout: http.client_timeout,
             has_tokens: !http.tokens_file.as_os_str().is_empty(),
             tenants: Mutex::default(),
-            strangers: Strangers::default(),
+            strangers: AnonymousLimit::default(),
         }
     }
 

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 pub use connection::SourceOptions;
 pub use error::ImportError;
-use source::Source;
+use source::SourceCluster;
 use target::Target;
 
 /// Minimum time for which `finish` checks that no client still writes to the source.
@@ -53,7 +53,7 @@ pub struct Imported {
 /// One run of an import. It takes over from all earlier ones.
 #[derive(Debug)]
 pub struct Importer<R> {
-    source: Source,
+    source: SourceCluster,
     target: Target,
     report: R,
 }
@@ -81,7 +81,7 @@ impl<R: FnMut(Progress)> Importer<R> {
         within: Duration,
         report: R,
     ) -> Result<Self, ImportError> {
-        let mut source = Source::connect(options, within).await?;
+        let mut source = SourceCluster::connect(options, within).await?;
         let target = Target::open(kv, shard, within)?;
         if target.has_unfinished_import().await? {
             origin::check(&mut source, &target).await?;
@@ -188,7 +188,7 @@ impl<R: FnMut(Progress)> Importer<R> {
         revision: i64,
         must_be_equal: bool,
     ) -> Result<(u64, bool), ImportError> {
-        let (mut theirs, mut ours) = (Source::keys(revision), Target::keys());
+        let (mut theirs, mut ours) = (SourceCluster::keys(revision), Target::keys());
         let (mut done, mut has_written) = (0, false);
         loop {
             if self.source.fill(&mut theirs).await? {

@@ -18,16 +18,13 @@ use std::task::Waker;
 use std::time::Instant;
 
 use quorate_replicator::application::{Application, Culprit, Edit, ReadGate, Review};
-use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Moved, Outcomes,
-    Position, RestoreError, Router, ShardKey, StateMachine, Timeline, TimelineId,
+    Position, RestoreError, Router, ShardKey, StateMachine, Timeline, TimelineId, planted,
 };
 
 use self::slow_commands::SlowCommands;
-use crate::access::runner;
-use crate::access::{self, AccessState, Admission, Permission, Totals, footprint};
-use crate::envelope;
+use crate::access::{self, AccessState, Admission, Permission, Totals, footprint, runner};
 use crate::extension::answer::AnswerBuffer;
 use crate::extension::context::{ShardContext, WRITES_KEPT};
 use crate::extension::extensions::Extensions;
@@ -57,8 +54,8 @@ use crate::store::core::Core;
 use crate::store::deadline::Deadline;
 use crate::store::layout::{ACCESS_KEY, floor_pair};
 use crate::store::routing::placement::Phase;
-use crate::store::shard::{Shard, ShardView, State};
-use crate::{Refusal, Shards};
+use crate::store::shard::{Shard, ShardState, ShardView};
+use crate::{Refusal, Shards, envelope};
 
 /// The state machine that applies frames to shards.
 ///
@@ -244,14 +241,14 @@ impl ShardMachine {
     /// Returns the shard of a namespace, and whether it is new and not yet added to the group.
     #[inline]
     fn shard(&self, name: &ShardKey) -> (Arc<Shard>, bool) {
-        let unused = || (Shard::new(name.clone(), State::above(self.world.floor())), true);
+        let unused = || (Shard::new(name.clone(), ShardState::above(self.world.floor())), true);
         self.world.shard(name).map_or_else(unused, |known| (known, false))
     }
 
     /// Finishes a series of operations on one shard that began at revision `from`. Adds the shard
     /// to the group or removes it, as needed, and wakes its readers.
     #[inline]
-    fn end_run(&mut self, (shard, is_new): (&Arc<Shard>, bool), state: &State, from: u64) {
+    fn end_run(&mut self, (shard, is_new): (&Arc<Shard>, bool), state: &ShardState, from: u64) {
         let name = shard.key();
         if !is_new && !state.exists() {
             self.world.remove(name);
@@ -268,7 +265,7 @@ impl ShardMachine {
 
     /// Marks the waiters for the rows that changed from revision `from` on.
     #[inline]
-    fn notify(&mut self, name: &ShardKey, state: &State, from: u64) {
+    fn notify(&mut self, name: &ShardKey, state: &ShardState, from: u64) {
         let unwatched = &mut self.core.unwatched;
         self.world.waiters.notify(name, ShardView { state }, from, unwatched, &mut self.woken);
         if !unwatched.is_empty() {
@@ -280,7 +277,7 @@ impl ShardMachine {
     fn move_context<'a>(
         &'a mut self,
         shard: &'a Arc<Shard>,
-        state: &'a mut State,
+        state: &'a mut ShardState,
         now: LogTime,
         outcomes: &'a mut Outcomes,
     ) -> MoveContext<'a> {
@@ -330,7 +327,7 @@ impl ShardMachine {
         frame: &Frame,
         admission: Admission<'_>,
         shard: &Arc<Shard>,
-        state: &mut State,
+        state: &mut ShardState,
         (now, position): (LogTime, Position),
         outcomes: &mut Outcomes,
     ) {
@@ -380,7 +377,7 @@ impl ShardMachine {
         &mut self,
         admission: Admission<'_>,
         shard: &Arc<Shard>,
-        state: &mut State,
+        state: &mut ShardState,
         (now, position): (LogTime, Position),
         outcomes: &mut Outcomes,
     ) {

@@ -30,7 +30,7 @@ use crate::state::extension::TypesExtension;
 use crate::state::panics::catching;
 use crate::state::registry::Registry;
 use crate::state::status::of_group;
-use crate::state::{Codecs, Replicated, TypeStatus, reads, troubles, wire};
+use crate::state::{Codecs, Replicated, TypeStatus, limit_checks, reads, wire};
 use crate::store::routing::placement::{Placement, Role};
 use crate::store::routing::route::route;
 use crate::store::scratch::status::ColdStatus;

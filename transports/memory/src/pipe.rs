@@ -24,13 +24,13 @@ pub(crate) struct Pipe {
     messages_max: usize,
     bytes_max: usize,
     // Held only for a few queue operations, and never across an await.
-    state: Mutex<State>,
+    state: Mutex<PipeState>,
     /// Wakes the receiver task when the head of the queue changes.
     filled: Notify,
 }
 
 #[derive(Debug)]
-struct State {
+struct PipeState {
     /// Whether newly sent messages can be delivered.
     open: bool,
     link: Link,
@@ -59,7 +59,7 @@ impl Pipe {
         start: Instant,
         config: &crate::HubConfig,
     ) -> Self {
-        let state = State {
+        let state = PipeState {
             open: false,
             link,
             faults,
@@ -184,12 +184,12 @@ impl Pipe {
         Head::Message(message)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, PipeState> {
         self.state.lock()
     }
 }
 
-impl State {
+impl PipeState {
     /// Inserts a message, and returns whether it became the head of the queue.
     fn enqueue(&mut self, at: Duration, message: Bytes) -> bool {
         self.messages += 1;

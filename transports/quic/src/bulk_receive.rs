@@ -21,7 +21,7 @@ use crate::codec::{FrameError, Kind};
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::node::{Node, TransferGuard};
 use crate::protocol::SendStream;
-use crate::status::{Direction, Progress};
+use crate::status::{Direction, TransferProgress};
 use crate::wire;
 
 /// The exclusive right to receive one body.
@@ -81,7 +81,7 @@ async fn take(
     let offer = wire::read_offer(frames.expect().await?.expect(Kind::BulkOffer)?)?;
     let turn = Turn::wait(node, (from, offer.id)).await.ok_or(StreamError::GivenUp)?;
     let bytes = offer.bytes;
-    let progress = Progress::new(from, Direction::Receiving, offer.id, bytes);
+    let progress = TransferProgress::new(from, Direction::Receiving, offer.id, bytes);
     let transfer = node.track_transfer(progress);
     transfer.progress.attempts.store(1, Ordering::Relaxed);
     let accepted = inbound.bulk(from, offer).and_then(|sink| {

@@ -16,7 +16,7 @@ use crate::frame_stream::{FrameStream, StreamError};
 use crate::node::{Node, TransferGuard};
 use crate::peer::{ConnectionState, Link, Peer};
 use crate::protocol::{ConnectionError, SendStream};
-use crate::status::{Direction, Progress};
+use crate::status::{Direction, TransferProgress};
 use crate::{explain, wire};
 
 /// The minimum window of unacknowledged bytes. The window bounds both the data lost in an
@@ -53,8 +53,12 @@ pub(crate) async fn send(
             format!("the head has {head_bytes} bytes, at most {BULK_HEAD_BYTES_MAX} are allowed");
         return Err(BulkError::Source(reason));
     }
-    let transfer =
-        node.track_transfer(Progress::new(peer.id, Direction::Sending, offer.id, offer.bytes));
+    let transfer = node.track_transfer(TransferProgress::new(
+        peer.id,
+        Direction::Sending,
+        offer.id,
+        offer.bytes,
+    ));
     let give_up_after = node.limits.bulk_give_up_after;
     let mut reached_at = Instant::now();
     let mut backoff = BACKOFF;

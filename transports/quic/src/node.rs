@@ -20,7 +20,7 @@ use crate::hello::{Hello, PROTOCOL, Welcome};
 use crate::introductions::Introductions;
 use crate::peer::Peer;
 use crate::protocol::{Connection, Endpoint, TaskSet};
-use crate::status::{Progress, Refusals};
+use crate::status::{Refusals, TransferProgress};
 use crate::throttle::Throttle;
 use crate::{Identity, Limits};
 
@@ -62,7 +62,7 @@ pub(crate) struct Node {
     admission: Mutex<Admission>,
     refusals: Mutex<Refusals>,
     connected_clients: Mutex<ConnectedClients>,
-    transfers: Mutex<Vec<Arc<Progress>>>,
+    transfers: Mutex<Vec<Arc<TransferProgress>>>,
 }
 
 #[derive(Debug, Default)]
@@ -324,12 +324,15 @@ impl Node {
     }
 
     /// Lists a transfer in the status until the returned guard is dropped.
-    pub(crate) fn track_transfer(self: &Arc<Self>, progress: Arc<Progress>) -> TransferGuard {
+    pub(crate) fn track_transfer(
+        self: &Arc<Self>,
+        progress: Arc<TransferProgress>,
+    ) -> TransferGuard {
         self.transfers().push(Arc::clone(&progress));
         TransferGuard { node: Arc::clone(self), progress }
     }
 
-    pub(crate) fn transfers(&self) -> MutexGuard<'_, Vec<Arc<Progress>>> {
+    pub(crate) fn transfers(&self) -> MutexGuard<'_, Vec<Arc<TransferProgress>>> {
         self.transfers.lock()
     }
 
@@ -397,7 +400,7 @@ impl Drop for Serving {
 #[derive(Debug)]
 pub(crate) struct TransferGuard {
     node: Arc<Node>,
-    pub(crate) progress: Arc<Progress>,
+    pub(crate) progress: Arc<TransferProgress>,
 }
 
 impl Drop for TransferGuard {

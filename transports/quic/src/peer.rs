@@ -31,11 +31,11 @@ pub(crate) struct Peer {
     /// outlast the stream.
     pub(crate) sinks: Arc<Semaphore>,
     // Locked briefly, never across an await.
-    state: Mutex<State>,
+    state: Mutex<PeerLinks>,
 }
 
 #[derive(Debug)]
-struct State {
+struct PeerLinks {
     /// The candidate addresses; never empty.
     addresses: Vec<String>,
     /// The number of failed dials. Each failure selects the next address, so a reconnect starts
@@ -81,7 +81,7 @@ impl Peer {
             moved: Notify::new(),
             serving: tokio::sync::Mutex::default(),
             sinks: Arc::new(Semaphore::new(limits.bulk_transfers_max as usize)),
-            state: Mutex::new(State {
+            state: Mutex::new(PeerLinks {
                 addresses,
                 failed: 0,
                 contact,

@@ -17,13 +17,13 @@ pub(crate) struct Queue {
     bytes_max: usize,
     backlog_bytes_max: usize,
     // Locked briefly, never across an await.
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     /// Wakes the writer task when there is data to write.
     filled: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct QueueState {
     /// Whether a connection is draining the queue.
     open: bool,
     /// Whether the writer task is waiting for a wake-up.
@@ -122,12 +122,12 @@ impl Queue {
         (!state.waiting).then_some(batch)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock()
     }
 }
 
-impl State {
+impl QueueState {
     /// Empties the queue, and counts its messages as lost.
     fn lose(&mut self) {
         let (sent, lost) = (self.sent, self.lost + self.count as u64);

@@ -187,7 +187,7 @@ impl Refusals {
 
 /// The counters of a bulk transfer, updated by the task that runs it.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct TransferProgress {
     pub(crate) peer: NodeId,
     pub(crate) direction: Direction,
     pub(crate) id: BulkId,
@@ -197,7 +197,7 @@ pub(crate) struct Progress {
     pub(crate) attempts: AtomicU32,
 }
 
-impl Progress {
+impl TransferProgress {
     pub(crate) fn new(peer: NodeId, direction: Direction, id: BulkId, bytes: u64) -> Arc<Self> {
         Arc::new(Self {
             peer,

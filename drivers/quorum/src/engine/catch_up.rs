@@ -241,7 +241,7 @@ impl CatchUp {
 }
 
 /// Where this node has a height that a peer asks for.
-enum Source<'a> {
+enum HeightSource<'a> {
     Undecided,
     /// The last height, with its certificate.
     Memory(&'a (Entry, Bytes)),
@@ -262,7 +262,7 @@ impl CatchUp {
         out: &mut Output,
     ) {
         let source = self.source(first, view, log);
-        let needs_snapshot = matches!(source, Source::Snapshot);
+        let needs_snapshot = matches!(source, HeightSource::Snapshot);
         let peer = self.peers.entry(from);
         if needs_snapshot || peer.lagging.is_some() {
             peer.lagging = Some(Lagging { first, asked_at: view.now });
@@ -274,28 +274,28 @@ impl CatchUp {
             return;
         }
         match source {
-            Source::Undecided => notify_lagging(from, 0, &mut self.peers, view, out),
-            Source::Memory(last) => {
+            HeightSource::Undecided => notify_lagging(from, 0, &mut self.peers, view, out),
+            HeightSource::Memory(last) => {
                 self.server.sending(from, first, body_parts(&last.0.body).1.len(), view, out);
                 server::send_last(from, last, gate, &mut self.peers, view, out);
             }
-            Source::Log => self.server.read_log(from, first, view, tickets, out),
-            Source::Snapshot => {
+            HeightSource::Log => self.server.read_log(from, first, view, tickets, out),
+            HeightSource::Snapshot => {
                 self.snapshots.request((from, first), log.checkpoint(), &mut self.peers, view, out);
             }
         }
     }
 
     /// Returns from where this node can serve `height`.
-    fn source<'a>(&self, height: u64, view: &View, log: &'a Log) -> Source<'a> {
+    fn source<'a>(&self, height: u64, view: &View, log: &'a Log) -> HeightSource<'a> {
         if height > view.mark.height {
-            Source::Undecided
+            HeightSource::Undecided
         } else if let Some(last) = log.last().filter(|(entry, _)| entry.index == height) {
-            Source::Memory(last)
+            HeightSource::Memory(last)
         } else if height < log.first() || height == 1 && self.is_log_outdated {
-            Source::Snapshot
+            HeightSource::Snapshot
         } else {
-            Source::Log
+            HeightSource::Log
         }
     }
 

@@ -22,7 +22,7 @@ pub(super) struct Flow {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Progress {
+pub(crate) struct ReplicationProgress {
     pub(crate) matched: Index,
     pub(crate) state: ReplicationState,
     /// The commit index that the follower has reported.
@@ -42,7 +42,7 @@ pub(crate) enum ReplicationState {
     Snapshot(Index),
 }
 
-impl Progress {
+impl ReplicationProgress {
     /// Returns `None` unless this node is the leader, and `follower` is a member.
     pub(super) fn of(raft: &Raft<Store>, follower: RaftId) -> Option<Self> {
         let progress = raft.prs().get(follower).filter(|_| raft.state == StateRole::Leader)?;

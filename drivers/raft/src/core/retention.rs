@@ -6,7 +6,7 @@ use raft::SnapshotStatus;
 
 use super::conf::conf_state;
 use super::entries::term_of_tag;
-use super::progress::{CAUGHT_UP_BYTES, Progress, ReplicationState};
+use super::progress::{CAUGHT_UP_BYTES, ReplicationProgress, ReplicationState};
 use super::{BACKLOG_BYTES_MAX, Core};
 use crate::membership::{Mark, RaftId};
 
@@ -62,7 +62,7 @@ impl Core {
         let raft = &self.raw.raft;
         let log_bytes = raft.store().bytes_up_to(raft.raft_log.last_index());
         self.outgoing.first_needed(|follower, snapshot| {
-            let progress = Progress::of(raft, follower)?;
+            let progress = ReplicationProgress::of(raft, follower)?;
             let has_finished = log_bytes > snapshot.log_bytes + BACKLOG_BYTES_MAX + CAUGHT_UP_BYTES
                 && progress.has_caught_up(raft);
             (!has_finished).then_some(progress.matched)

@@ -18,14 +18,14 @@ use crate::timing::Timing;
 /// This node's state, and the settings with which it starts its core when it becomes a member.
 #[derive(Debug)]
 pub(crate) struct Participation {
-    state: State,
+    state: ParticipationState,
     config: RaftConfig,
     timing: Timing,
     seed: u64,
 }
 
 #[derive(Debug)]
-pub(crate) enum State {
+pub(crate) enum ParticipationState {
     /// The node is founding the group, or waits to be added.
     NonMember(NonMember),
     /// The node has become a member. It stays in this state after its removal.
@@ -70,39 +70,41 @@ impl Participation {
                 };
                 let (first, entries) = (log.first.max(1), log.entries);
                 let init = CoreInit { record, base, mark, first, entries, seed: random.u64(..) };
-                State::Member(Box::new(Core::open(config, timing, init)?))
+                ParticipationState::Member(Box::new(Core::open(config, timing, init)?))
             }
             _ if base > 0 || !log.entries.is_empty() => return Err(unreadable("log")),
-            identity => State::NonMember(NonMember::new(local.clone(), identity.clone())),
+            identity => {
+                ParticipationState::NonMember(NonMember::new(local.clone(), identity.clone()))
+            }
         };
         Ok(Self { state, config: config.clone(), timing, seed: random.u64(..) })
     }
 
-    pub(crate) const fn state(&self) -> &State {
+    pub(crate) const fn state(&self) -> &ParticipationState {
         &self.state
     }
 
-    pub(crate) const fn state_mut(&mut self) -> &mut State {
+    pub(crate) const fn state_mut(&mut self) -> &mut ParticipationState {
         &mut self.state
     }
 
     pub(crate) fn core(&self) -> Option<&Core> {
         match &self.state {
-            State::Member(core) => Some(core),
-            State::NonMember(_) => None,
+            ParticipationState::Member(core) => Some(core),
+            ParticipationState::NonMember(_) => None,
         }
     }
 
     pub(crate) fn core_mut(&mut self) -> Option<&mut Core> {
         match &mut self.state {
-            State::Member(core) => Some(core),
-            State::NonMember(_) => None,
+            ParticipationState::Member(core) => Some(core),
+            ParticipationState::NonMember(_) => None,
         }
     }
 
     /// On a non-member, takes the first step towards membership.
     pub(crate) fn start(&mut self, hellos: &HelloSender, out: &mut Output) -> Result<(), String> {
-        let State::NonMember(non_member) = &self.state else { return Ok(()) };
+        let ParticipationState::NonMember(non_member) = &self.state else { return Ok(()) };
         self.execute(non_member.first_step(), hellos, out)?;
         self.announce(hellos, out);
         Ok(())
@@ -111,8 +113,8 @@ impl Participation {
     /// Sends hellos if this node has no other way to make its peers contact it.
     pub(crate) fn announce(&self, hellos: &HelloSender, out: &mut Output) {
         match &self.state {
-            State::NonMember(non_member) => hellos.query_founders(non_member, out),
-            State::Member(core) => hellos.query_members_if_leaderless(core, out),
+            ParticipationState::NonMember(non_member) => hellos.query_founders(non_member, out),
+            ParticipationState::Member(core) => hellos.query_members_if_leaderless(core, out),
         }
     }
 
@@ -128,13 +130,15 @@ impl Participation {
         hellos: &HelloSender,
         out: &mut Output,
     ) -> Result<(), String> {
-        let State::NonMember(non_member) = &mut self.state else { return Ok(()) };
+        let ParticipationState::NonMember(non_member) = &mut self.state else { return Ok(()) };
         let step = non_member.receive(from, hello);
         let result = self.execute(step, hellos, out);
         match &self.state {
             _ if !hello.wants_reply => {}
-            State::NonMember(non_member) => hellos.send_as_non_member(non_member, from, false, out),
-            State::Member(core) => hellos.reply(core, from, hello, out),
+            ParticipationState::NonMember(non_member) => {
+                hellos.send_as_non_member(non_member, from, false, out)
+            }
+            ParticipationState::Member(core) => hellos.reply(core, from, hello, out),
         }
         result
     }
@@ -147,7 +151,7 @@ impl Participation {
         hellos: &mut HelloSender,
         out: &mut Output,
     ) -> Result<(), String> {
-        let State::NonMember(non_member) = &self.state else { return Ok(()) };
+        let ParticipationState::NonMember(non_member) = &self.state else { return Ok(()) };
         if !non_member.is_receiver_of(envelope) {
             return Ok(());
         }
@@ -171,7 +175,7 @@ impl Participation {
             Reaction::Nothing => {}
             Reaction::Store(identity) => {
                 let seq = out.write(true, Record::State(StateRecord::new(identity).encode()));
-                if let State::NonMember(non_member) = &mut self.state {
+                if let ParticipationState::NonMember(non_member) = &mut self.state {
                     non_member.set_identity_seq(seq);
                     hellos.query_founders(non_member, out);
                 }
@@ -193,7 +197,7 @@ impl Participation {
         core.write_identity(out);
         out.members.push((0, core.members().to_public()));
         hellos.notify_founders(&core, out);
-        self.state = State::Member(Box::new(core));
+        self.state = ParticipationState::Member(Box::new(core));
         Ok(self.core_mut().expect("the node has just become a member"))
     }
 }

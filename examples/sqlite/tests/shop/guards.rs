@@ -56,7 +56,7 @@ impl Cluster {
         let are_three = |members: &Result<String, String>| {
             members
                 .as_ref()
-                .is_ok_and(|it| it.matches(r#""ready":true,"role":"voter""#).count() == 3)
+                .is_ok_and(|list| list.matches(r#""ready":true,"role":"voter""#).count() == 3)
         };
         until("three voters are ready", PATIENCE, members, are_three).await.unwrap();
     }

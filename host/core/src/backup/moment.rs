@@ -14,11 +14,11 @@ use super::chunk::{ChunkBuilder, chunk_entries};
 #[derive(Debug)]
 pub struct MomentFilter {
     moment: CalendarTime,
-    groups: BTreeMap<GroupId, Progress>,
+    groups: BTreeMap<GroupId, FilterProgress>,
 }
 
 #[derive(Debug)]
-struct Progress {
+struct FilterProgress {
     /// The last index of the backup itself, which is restored in full.
     end: Index,
     /// Whether a batch from the moment on was found. All later batches go too, whatever their date.
@@ -31,7 +31,7 @@ impl MomentFilter {
     /// Creates a filter for the log after the backup `head`.
     pub fn new(head: &BackupHead, moment: CalendarTime) -> Self {
         let groups = (0..).map(GroupId::new).zip(&head.groups).map(|(id, group)| {
-            (id, Progress { end: group.position.index, has_passed: false, is_undated: false })
+            (id, FilterProgress { end: group.position.index, has_passed: false, is_undated: false })
         });
         Self { moment, groups: groups.collect() }
     }
@@ -42,7 +42,7 @@ impl MomentFilter {
     ///
     /// The chunk is malformed.
     pub fn filter(&mut self, chunk: BackupChunk) -> Result<BackupChunk, RestoreError> {
-        let is_later = |group: &&mut Progress| match chunk.part {
+        let is_later = |group: &&mut FilterProgress| match chunk.part {
             BackupPart::Log { last, .. } => last > group.end,
             BackupPart::Machine | BackupPart::Host => false,
         };

@@ -48,9 +48,12 @@ impl RecoveredCheckpoint {
             meta: pin.meta().clone(),
             machine: Box::new(CheckedPairs(
                 PairReader::machine(&pin),
-                Progress::of(pin.summary().machine),
+                RestoreProgress::of(pin.summary().machine),
             )),
-            host: Box::new(CheckedPairs(PairReader::host(&pin), Progress::of(pin.summary().host))),
+            host: Box::new(CheckedPairs(
+                PairReader::host(&pin),
+                RestoreProgress::of(pin.summary().host),
+            )),
         }
     }
 
@@ -89,7 +92,7 @@ impl RecoveredCheckpoint {
 
 /// The pairs of one table, which end with an error unless they match the checkpoint's digest.
 #[derive(Debug)]
-struct CheckedPairs(PairReader, Progress);
+struct CheckedPairs(PairReader, RestoreProgress);
 
 impl CheckedPairs {
     fn check_digest(&mut self) -> Result<(), RestoreError> {
@@ -128,13 +131,13 @@ impl CheckpointReader for CheckedPairs {
 }
 
 #[derive(Debug)]
-struct Progress {
+struct RestoreProgress {
     pairs: u64,
     total: u64,
     unreported_bytes: usize,
 }
 
-impl Progress {
+impl RestoreProgress {
     const fn of(table: Tally) -> Self {
         Self { pairs: 0, total: table.pairs, unreported_bytes: 0 }
     }

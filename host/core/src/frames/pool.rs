@@ -38,7 +38,7 @@ use tracing::{Level, enabled, trace};
 use crate::calls::completion::{Completion, ResponderId};
 use crate::frames::content::Content;
 use crate::frames::hashed_frame::{HashedFrame, cost};
-use crate::frames::resend_timeouts::Patience;
+use crate::frames::resend_timeouts::ResendTimeouts;
 use crate::frames::shared_links::{Lane, Usage};
 use copies::Copies;
 use forwards::Forwards;
@@ -64,7 +64,7 @@ pub(crate) struct Pool {
     /// Until this many further batches are placed, a caller that has timed out may try again.
     batches_with_retries: u8,
     pub(crate) pace: Pace,
-    pub(crate) patience: Patience,
+    pub(crate) patience: ResendTimeouts,
     pub(crate) share: Share,
     sample: Option<(Dispatch, Sample)>,
     /// The size of the last batch that was taken.

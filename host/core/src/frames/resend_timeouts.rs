@@ -14,7 +14,7 @@ const BATCHES: u32 = 3;
 const PATIENCE_MAX: Duration = Duration::from_secs(50);
 
 #[derive(Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct ResendTimeouts {
     /// Since when frames, or a deadline, have been waiting for the next batch.
     waiting_since: Option<Now>,
     /// How long frames have waited for each of the last batches, the latest first.
@@ -22,7 +22,7 @@ pub(crate) struct Patience {
     patience: Duration,
 }
 
-impl Patience {
+impl ResendTimeouts {
     pub(crate) fn set_waiting(&mut self, is_waiting: bool, now: Now) {
         self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
     }
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn only_repeated_long_waits_raise_the_patience() {
-        let (mut patience, at) = (Patience::default(), Duration::from_secs);
+        let (mut patience, at) = (ResendTimeouts::default(), Duration::from_secs);
         let mut after = |waiting_from: Option<u64>, applied_at| {
             patience.set_waiting(waiting_from.is_some(), at(waiting_from.unwrap_or(applied_at)));
             patience.batch_applied(at(applied_at));

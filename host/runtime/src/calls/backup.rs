@@ -85,7 +85,7 @@ impl Backups {
         let added_groups = self.identity.groups - self.identity.home_groups();
         let head =
             BackupHead { cluster, node, driver, machine, groups: groups.collect(), added_groups };
-        Ok(Box::new(Source {
+        Ok(Box::new(NodeBackupSource {
             head,
             origin,
             reader: Some(reader),
@@ -222,7 +222,7 @@ impl Drop for LogHold {
 }
 
 #[derive(Debug)]
-struct Source {
+struct NodeBackupSource {
     head: BackupHead,
     origin: BackupOrigin,
     /// `None` during a read, and after one that failed or was cancelled.
@@ -232,7 +232,7 @@ struct Source {
 }
 
 #[async_trait]
-impl BackupSource for Source {
+impl BackupSource for NodeBackupSource {
     fn head(&self) -> &BackupHead {
         &self.head
     }

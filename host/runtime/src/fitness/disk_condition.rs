@@ -14,7 +14,7 @@ const STALLED: &[u8] = b"stalled";
 const BEHIND: &[u8] = b"behind";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum DiskCondition {
     Shortage(Shortage),
     /// The longest of the sender's recent flushes.
     Flushes(Duration),
@@ -26,7 +26,7 @@ pub(crate) enum Trouble {
     Stopped,
 }
 
-impl Trouble {
+impl DiskCondition {
     pub(crate) fn encode(self) -> Option<Bytes> {
         let message = match self {
             Self::Shortage(shortage) => [ROOM, &[shortage as u8]].concat(),
@@ -72,14 +72,17 @@ mod tests {
     #[test]
     fn messages_keep_their_bytes() {
         for (trouble, bytes) in [
-            (Trouble::Shortage(Shortage::Lasting), &b"room\x02"[..]),
-            (Trouble::Flushes(Duration::from_millis(258)), b"flushes\x02\x01\0\0\0\0\0\0"),
-            (Trouble::Stalled, b"stalled"),
-            (Trouble::Behind(NodeId::new(3)), b"behind\x03\0\0\0\0\0\0\0"),
+            (DiskCondition::Shortage(Shortage::Lasting), &b"room\x02"[..]),
+            (DiskCondition::Flushes(Duration::from_millis(258)), b"flushes\x02\x01\0\0\0\0\0\0"),
+            (DiskCondition::Stalled, b"stalled"),
+            (DiskCondition::Behind(NodeId::new(3)), b"behind\x03\0\0\0\0\0\0\0"),
         ] {
             assert_eq!(trouble.encode().unwrap(), bytes);
-            assert_eq!(Trouble::decode(bytes), Some(trouble));
+            assert_eq!(DiskCondition::decode(bytes), Some(trouble));
         }
-        assert_eq!(Trouble::decode(b"room\x03").or_else(|| Trouble::decode(b"behind")), None);
+        assert_eq!(
+            DiskCondition::decode(b"room\x03").or_else(|| DiskCondition::decode(b"behind")),
+            None
+        );
     }
 }

@@ -141,9 +141,11 @@ fn health_changes_once_in_each_direction_however_the_estimates_swing() {
 
 #[test]
 fn peer_does_not_count_if_it_has_stopped_or_a_leader_sees_it_behind() {
-    for (from, trouble) in [(PEERS[0], Trouble::Stopped), (PEERS[1], Trouble::Behind(PEERS[0]))] {
+    for (from, trouble) in
+        [(PEERS[0], DiskCondition::Stopped), (PEERS[1], DiskCondition::Behind(PEERS[0]))]
+    {
         let mut node = Node::new();
-        node.0.reported(PEERS[1], Trouble::Shortage(Shortage::Lasting));
+        node.0.reported(PEERS[1], DiskCondition::Shortage(Shortage::Lasting));
         assert_eq!(node.judge().writes, Shortage::None);
         node.0.reported(from, trouble);
         assert_ne!(node.judge().writes, Shortage::None, "{trouble:?}");
@@ -154,7 +156,7 @@ fn peer_does_not_count_if_it_has_stopped_or_a_leader_sees_it_behind() {
 fn node_says_that_it_is_behind_while_it_installs_a_snapshot() {
     let mut node = Node::new();
     node.0.begin_install(1);
-    assert_eq!(Vec::from_iter(node.0.troubles()), [Trouble::Behind(NodeId::new(1))]);
+    assert_eq!(Vec::from_iter(node.0.troubles()), [DiskCondition::Behind(NodeId::new(1))]);
     node.0.end_install(1);
     assert_eq!(node.0.troubles().count(), 0);
 }

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::disk::damage::quorum_query::Answerer;
-use crate::fitness::Trouble;
+use crate::fitness::DiskCondition;
 use crate::peers::overflow::{Congestion, Overflow};
 use crate::peers::snapshots::{SnapshotReport, Snapshots};
 use crate::threads::command::Command;
@@ -289,9 +289,9 @@ async fn inspected(
 impl Inbound for Receiver {
     async fn message(&self, from: NodeId, channel: Channel, message: Bytes) {
         let Ok((group, packet)) = Packet::decode(&message) else {
-            match Trouble::decode(&message) {
+            match DiskCondition::decode(&message) {
                 // A liar could slander a peer. Validators see each other's progress themselves.
-                Some(Trouble::Behind(node)) if self.may_members_lie && node != from => return,
+                Some(DiskCondition::Behind(node)) if self.may_members_lie && node != from => return,
                 Some(trouble) => return self.inbox.report(Command::PeerTrouble(from, trouble)),
                 None => {}
             }

@@ -9,7 +9,7 @@ use quorate_replicator::{Consistency, Position};
 use super::Rounds;
 use crate::disk::edits::Found;
 use crate::disk::room::Room;
-use crate::fitness::Trouble;
+use crate::fitness::DiskCondition;
 use crate::peers::snapshots::SnapshotReport;
 use crate::rounds::group_slot::GroupSlot;
 use crate::rounds::held_calls::Groups;
@@ -88,7 +88,7 @@ impl Rounds {
                 }
                 self.peer_reports.heard(from);
                 if matches!(packet, Packet::Stopped) {
-                    self.fitness.reported(from, Trouble::Stopped);
+                    self.fitness.reported(from, DiskCondition::Stopped);
                 }
                 if let Packet::Alive(members) = packet {
                     // A liveness packet must not wake the group.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_replicator::Event;
 
 use super::Rounds;
-use crate::fitness::{LogSpeed, Trouble, Verdict};
+use crate::fitness::{DiskCondition, LogSpeed, Verdict};
 use crate::peers::network::Network;
 
 impl Rounds {
@@ -28,7 +28,7 @@ impl Rounds {
             _ => {}
         }
         if let Some(network) = network.filter(|_| own != before.own) {
-            Trouble::Shortage(own).encode().inspect(|it| network.broadcast(it));
+            DiskCondition::Shortage(own).encode().inspect(|it| network.broadcast(it));
         }
         if is_out_of_space != before.is_out_of_space {
             self.shared.listeners.notify(&Event::Storage { full: is_out_of_space });

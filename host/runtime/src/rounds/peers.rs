@@ -7,7 +7,7 @@ use quorate_host_core::MemberList;
 use quorate_replicator::NodeId;
 
 use super::Rounds;
-use crate::fitness::Trouble;
+use crate::fitness::DiskCondition;
 use crate::peers::overflow::Congestion;
 use crate::rounds::peer_reports::Report;
 
@@ -34,7 +34,7 @@ impl Rounds {
         }
         if network.wake_at() <= now {
             let stopped = self.shared.status_cache().stopped_groups();
-            let reports = self.fitness.troubles().filter_map(Trouble::encode);
+            let reports = self.fitness.troubles().filter_map(DiskCondition::encode);
             for gone in network.tick(now, stopped, reports) {
                 self.report_peer(gone, Report::Alive(false));
             }

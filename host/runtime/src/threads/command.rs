@@ -17,7 +17,7 @@ use quorate_storage::{Index, LogReader, Seal, Seq};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::disk::room::Sample;
-use crate::fitness::Trouble;
+use crate::fitness::DiskCondition;
 use crate::peers::snapshots::SnapshotReport;
 use crate::threads::parked::ParkedCall;
 use crate::threads::waiters::{
@@ -39,7 +39,7 @@ pub(crate) enum Command {
     Cut(Option<Arc<dyn Router>>, oneshot::Sender<CutAnswer>),
     /// The transport's hint that a peer has died.
     PeerGone(NodeId),
-    PeerTrouble(NodeId, Trouble),
+    PeerTrouble(NodeId, DiskCondition),
     LogFailed(quorate_storage::LogError),
     /// Flushes the log, and trims each of these groups past its unreadable entry.
     MaintainLog(BTreeMap<GroupId, Index>),

@@ -68,7 +68,7 @@ pub(crate) enum NotQueued {
 /// A queue that each round drains completely. More commands accumulate under load, so batches grow
 /// with the load.
 pub(crate) struct Inbox<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<InboxState<T>>,
     /// Signalled only while the engine thread sleeps.
     wake_thread: Condvar,
     /// The queue length at which client requests are refused.
@@ -76,7 +76,7 @@ pub(crate) struct Inbox<T> {
     is_lockstep: bool,
 }
 
-struct State<T> {
+struct InboxState<T> {
     waiting: Vec<T>,
     open: bool,
     observer: Option<Weak<dyn Activity>>,
@@ -105,7 +105,7 @@ struct Sleep {
     until: Option<Instant>,
 }
 
-type Locked<'a, T> = MutexGuard<'a, State<T>>;
+type Locked<'a, T> = MutexGuard<'a, InboxState<T>>;
 
 impl<T> fmt::Debug for Inbox<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -115,7 +115,7 @@ impl<T> fmt::Debug for Inbox<T> {
 
 impl<T> Inbox<T> {
     pub(crate) const fn new(requests_max: usize, placement: Placement) -> Self {
-        let state = State {
+        let state = InboxState {
             waiting: Vec::new(),
             open: true,
             observer: None,
@@ -278,8 +278,9 @@ impl<T> Inbox<T> {
 
     /// Dispatches in lockstep. The choice of a runner must not depend on how long rounds take.
     fn step<'a>(&'a self, mut state: Locked<'a, T>, rounds: u32) {
-        let is_due =
-            |state: &State<T>| state.resting.is_some() && !state.ended && !state.waiting.is_empty();
+        let is_due = |state: &InboxState<T>| {
+            state.resting.is_some() && !state.ended && !state.waiting.is_empty()
+        };
         for _ in 0..rounds {
             if is_due(&state) {
                 state = self.round(state, Runner::Caller);
@@ -366,7 +367,7 @@ impl<T> Inbox<T> {
     }
 }
 
-impl<T> State<T> {
+impl<T> InboxState<T> {
     fn push(&mut self, command: T) {
         if let Some(observer) = self.observer() {
             observer.busy();

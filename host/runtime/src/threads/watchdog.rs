@@ -29,13 +29,13 @@ const INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Watchdog {
     inbox: Arc<Inbox<Command>>,
     clock: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Mutex<WatchdogState>,
     /// How many writes hold answers back. A round cannot time those calls out.
     pub(crate) held: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct WatchdogState {
     /// The deadline and the waker of each call. `None` if the slot is free, or its call overdue.
     slots: Vec<Option<(Duration, Waker)>>,
     free: Vec<usize>,
@@ -99,12 +99,12 @@ impl Watchdog {
         true
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, WatchdogState> {
         self.state.lock()
     }
 }
 
-impl State {
+impl WatchdogState {
     fn add(&mut self, deadline: Duration, waker: Waker) -> usize {
         if !std::mem::replace(&mut self.is_checking, true)
             && let Some(thread) = &mut self.thread

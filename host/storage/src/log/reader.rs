@@ -22,7 +22,7 @@ pub struct LogReader {
 
 /// The source from which a run is read.
 #[derive(Debug)]
-enum Source {
+enum EntrySource {
     Memory(Bytes),
     Disk(Arc<dyn DiskFile>),
 }
@@ -168,14 +168,14 @@ impl LogReader {
         let source = {
             let mut state = self.shared.state();
             match (state.cache.run(loc), state.files.get(&loc.segment)) {
-                (Some(run), _) => Source::Memory(run),
-                (None, Some(file)) => Source::Disk(Arc::clone(file)),
+                (Some(run), _) => EntrySource::Memory(run),
+                (None, Some(file)) => EntrySource::Disk(Arc::clone(file)),
                 (None, None) => return Err(corrupt(group, loc, "its segment is gone")),
             }
         };
         match source {
-            Source::Memory(run) => Ok(run),
-            Source::Disk(file) => self.run_on_disk(&*file, group, loc),
+            EntrySource::Memory(run) => Ok(run),
+            EntrySource::Disk(file) => self.run_on_disk(&*file, group, loc),
         }
     }
 

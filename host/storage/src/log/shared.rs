@@ -21,13 +21,13 @@ pub(super) struct Shared {
     /// The first failure, if any.
     fault: OnceLock<Arc<str>>,
     // Held for one lookup, or to apply one block; never during disk I/O.
-    state: Mutex<State>,
+    state: Mutex<LogState>,
     /// The first copy of the inventory's watermark, if a scrubber keeps it.
     pub(super) watermark: Mutex<Option<Box<dyn DiskFile>>>,
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct LogState {
     pub(super) groups: BTreeMap<GroupId, GroupLog>,
     /// Segments that exist, by number.
     pub(super) files: BTreeMap<u32, Arc<dyn DiskFile>>,
@@ -63,14 +63,14 @@ impl Damage {
     }
 }
 
-impl State {
+impl LogState {
     pub(super) fn last_damaged(&self) -> Option<u32> {
         self.damage.as_ref()?.segments.last().copied()
     }
 }
 
 impl Shared {
-    pub(super) fn new(store: [u8; 16], state: State) -> Self {
+    pub(super) fn new(store: [u8; 16], state: LogState) -> Self {
         Self {
             store,
             fault: OnceLock::new(),
@@ -104,7 +104,7 @@ impl Shared {
 
     /// Records a failed read of `segment`, if it shows damage.
     pub(super) fn found(&self, segment: u32, error: &LogError) {
-        let State { damage, files, .. } = &mut *self.state();
+        let LogState { damage, files, .. } = &mut *self.state();
         // A released segment may have been recycled during the read.
         if let Some(damage) = damage
             && error.is_damage()
@@ -117,7 +117,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, LogState> {
         self.state.lock()
     }
 

@@ -60,7 +60,7 @@ impl fmt::Debug for LogThread {
 
 #[derive(Debug)]
 struct Queue {
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     /// Wakes the writer for new writes or shutdown.
     work: Condvar,
     /// Wakes the filler for a missing spare or shutdown.
@@ -69,7 +69,7 @@ struct Queue {
 }
 
 #[derive(Debug)]
-struct State {
+struct QueueState {
     waiting: LogQueue,
     /// Whether the writer waits for `work`. Signalling costs a system call even if it does not.
     writer_sleeps: bool,
@@ -83,7 +83,7 @@ struct State {
 }
 
 impl Queue {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock()
     }
 }
@@ -109,7 +109,7 @@ impl LogThread {
         on_flush: OnFlush,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Queue {
-            state: Mutex::new(State {
+            state: Mutex::new(QueueState {
                 waiting: LogQueue::new(&log),
                 writer_sleeps: false,
                 closing: false,
@@ -440,7 +440,7 @@ mod tests {
 
     fn queue(log: &Log, wants_fill: bool) -> Queue {
         let waiting = LogQueue::new(log);
-        let state = State {
+        let state = QueueState {
             waiting,
             writer_sleeps: false,
             closing: false,

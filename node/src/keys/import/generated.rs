@@ -7,7 +7,7 @@ use encoding_rs::WINDOWS_1252;
 use fastrand::Rng;
 use serde_json::Value;
 
-use super::source::Source;
+use super::source::ImportSource;
 use super::tests::arguments_for;
 use crate::cli::{ImportArgs, ImportFormat};
 
@@ -88,7 +88,7 @@ fn save(random: &mut Rng, is_awkward: bool) -> Saved {
 
 /// Returns the message of a refusal, or else checks the records.
 fn refusal(options: &ImportArgs, saved: &Saved, about: &str) -> Option<String> {
-    let mut source = match Source::new(File::open(&options.file).unwrap(), options) {
+    let mut source = match ImportSource::new(File::open(&options.file).unwrap(), options) {
         Ok(source) => source,
         Err(failure) => return Some(failure.message),
     };

@@ -11,8 +11,8 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Progress through an input of known size.
 #[derive(Debug)]
-pub(crate) struct Progress {
-    bar: Option<progress::Progress>,
+pub(crate) struct ImportProgress {
+    bar: Option<progress::ProgressDisplay>,
     /// If set, write one line per this many frames instead of one every few seconds.
     every: Option<u64>,
     bytes_total: u64,
@@ -21,9 +21,9 @@ pub(crate) struct Progress {
     reported: u64,
 }
 
-impl Progress {
+impl ImportProgress {
     pub(crate) fn new(bytes_total: u64, every: Option<u64>) -> Self {
-        let bar = every.is_none().then(|| progress::Progress::bar(bytes_total)).flatten();
+        let bar = every.is_none().then(|| progress::ProgressDisplay::bar(bytes_total)).flatten();
         let now = Instant::now();
         Self { bar, every, bytes_total, begun: now, reported_at: now, reported: 0 }
     }

@@ -36,7 +36,7 @@ pub(super) struct Record {
 }
 
 #[derive(Debug)]
-pub(super) struct Source<'a> {
+pub(super) struct ImportSource<'a> {
     pub(super) options: &'a ImportArgs,
     file: Arc<File>,
     /// The digest of the file.
@@ -53,7 +53,7 @@ enum Reader {
     Table { rows: Rows<Input>, table: Table },
 }
 
-impl<'a> Source<'a> {
+impl<'a> ImportSource<'a> {
     /// Decides how to read `file`, which is the one that `options` name. Fails if that is in doubt,
     /// or if a mistake in one record can hide where the next begins.
     pub(super) fn new(file: File, options: &'a ImportArgs) -> Result<Self, Failure> {

@@ -6,14 +6,14 @@
 use quorate_services::etcd::protocol::KeyValue;
 
 use super::ImportError;
-use super::source::Source;
+use super::source::SourceCluster;
 use super::target::Target;
 
 /// The check passes once the source has confirmed this many more keys than it has compacted.
 const LEAD: i64 = 32;
 
 /// Fails if the source's history contradicts a copied key, or confirms less than half of them.
-pub(super) async fn check(source: &mut Source, target: &Target) -> Result<(), ImportError> {
+pub(super) async fn check(source: &mut SourceCluster, target: &Target) -> Result<(), ImportError> {
     let (mut copy, mut lead, mut unknown) = (Target::keys(), 0, None);
     while lead < LEAD {
         target.fill(&mut copy).await?;

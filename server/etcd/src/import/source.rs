@@ -32,7 +32,7 @@ const LEASE_QUERIES_MAX: usize = 64;
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(super) struct Source(Connection);
+pub(super) struct SourceCluster(Connection);
 
 /// The position of a read of all keys.
 pub(super) struct Keys {
@@ -42,7 +42,7 @@ pub(super) struct Keys {
     next: Option<RangeRequest>,
 }
 
-impl Source {
+impl SourceCluster {
     pub(super) async fn connect(
         options: SourceOptions,
         within: Duration,

@@ -12,7 +12,7 @@ use serde_bytes::Bytes as ByteString;
 
 use crate::events::backoff::ATTEMPTS_MAX;
 use crate::events::cache::Cache;
-use crate::events::progress::{Missing, Progress};
+use crate::events::progress::{ConsumerProgress, Missing};
 use crate::events::{
     Aggregate, Appended, Changes, Codec as _, CodecError, EventStore, Place, Saved, protocol,
 };
@@ -161,7 +161,7 @@ pub struct Executor<A> {
 #[derive(Clone, Default)]
 struct Projection<A> {
     state: Arc<A>,
-    progress: Progress,
+    progress: ConsumerProgress,
     /// The last event of the newest snapshot that this executor has seen or tried to save.
     snapshot_upto: u64,
 }
@@ -224,7 +224,7 @@ impl<A: Aggregate> Executor<A> {
             {
                 Appended::Done { last, revision } => {
                     projection.state = Arc::clone(&changes.state);
-                    projection.progress = Progress { last, revision };
+                    projection.progress = ConsumerProgress { last, revision };
                     let executed = succeed(changes, projection.progress, value);
                     self.keep(stream, projection).await;
                     return Ok(executed);
@@ -303,7 +303,7 @@ impl<A: Aggregate> Executor<A> {
                         return Err(ExecuteError::Decode { number: snapshot.upto, problem });
                     }
                     *projection = Projection::default();
-                    progress = Progress { last: all.head.last, revision: all.revision };
+                    progress = ConsumerProgress { last: all.head.last, revision: all.revision };
                     events = all.events;
                 }
             }
@@ -334,7 +334,7 @@ impl<A: Aggregate> Executor<A> {
 
     async fn save(&self, stream: &str, projection: &Projection<A>) -> Result<(), ExecuteError> {
         let data = A::Codec::encode(&*projection.state).map_err(ExecuteError::Encode)?;
-        let Progress { last, revision } = projection.progress;
+        let ConsumerProgress { last, revision } = projection.progress;
         let body = (stream, last, ByteString::new(&data), revision);
         let saved: Saved = self.store.call(&self.shard, protocol::SAVE_AS_OF, &body).await?;
         if saved == Saved::Done && self.options.trim {
@@ -358,7 +358,11 @@ impl<A: Aggregate> Executor<A> {
 }
 
 /// Runs the hooks of the successful attempt, and returns its result.
-fn succeed<A: Aggregate, T>(changes: Changes<A>, progress: Progress, value: T) -> Executed<A, T> {
+fn succeed<A: Aggregate, T>(
+    changes: Changes<A>,
+    progress: ConsumerProgress,
+    value: T,
+) -> Executed<A, T> {
     let Changes { state, events, hooks, .. } = changes;
     for hook in hooks {
         // The command has taken effect, and the caller must learn that. The panic hook has

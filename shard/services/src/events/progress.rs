@@ -7,7 +7,7 @@ use crate::events::{Event, EventStore, Snapshot, backoff};
 
 /// The part of a stream that a state includes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct ConsumerProgress {
     /// The number of the last event.
     pub(crate) last: u64,
     /// A revision at which the stream had this event.
@@ -22,7 +22,7 @@ pub(crate) struct Missing {
     pub(crate) snapshot: Option<Snapshot>,
     pub(crate) events: Vec<Event>,
     /// The progress once all this is folded.
-    pub(crate) progress: Progress,
+    pub(crate) progress: ConsumerProgress,
 }
 
 impl EventStore {
@@ -31,7 +31,7 @@ impl EventStore {
         &self,
         shard: &ShardKey,
         stream: &str,
-        known: Progress,
+        known: ConsumerProgress,
     ) -> Result<Missing, KvReadError> {
         let mut after = known.last;
         let mut history = match after {
@@ -43,7 +43,8 @@ impl EventStore {
         if is_reset {
             (after, history) = (0, self.load(shard, stream, self.reads()).await?);
         }
-        let progress = Progress { last: history.reached(after), revision: history.revision };
+        let progress =
+            ConsumerProgress { last: history.reached(after), revision: history.revision };
         Ok(Missing { is_reset, snapshot: history.snapshot, events: history.events, progress })
     }
 
@@ -52,14 +53,14 @@ impl EventStore {
         &self,
         shard: &ShardKey,
         stream: &str,
-        known: Progress,
+        known: ConsumerProgress,
         attempt: u32,
         (last, missed): (u64, Vec<Event>),
     ) -> Result<Missing, KvReadError> {
         match missed.last() {
             // On the first conflict, retry at once if the reply holds all missed events.
             Some(event) if attempt == 0 && event.number == last => {
-                let progress = Progress { last, revision: event.revision };
+                let progress = ConsumerProgress { last, revision: event.revision };
                 Ok(Missing { is_reset: false, snapshot: None, events: missed, progress })
             }
             // The stream is contended.

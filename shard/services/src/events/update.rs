@@ -4,7 +4,7 @@ use quorate_replicator::{ErrorKind, ShardKey, into_error};
 use quorate_shard::kv::{KvError, KvReadError};
 
 use crate::events::backoff::ATTEMPTS_MAX;
-use crate::events::progress::Progress;
+use crate::events::progress::ConsumerProgress;
 use crate::events::{Append, Appended, Event, EventStore, Snapshot};
 
 /// An item of a stream's history, to be folded into a state.
@@ -93,7 +93,7 @@ impl EventStore {
         mut decide: impl FnMut(&S) -> Append,
     ) -> Result<Updated<S>, UpdateError> {
         let mut state = S::default();
-        let mut missing = self.missing(shard, stream, Progress::default()).await?;
+        let mut missing = self.missing(shard, stream, ConsumerProgress::default()).await?;
         for attempt in 0..ATTEMPTS_MAX {
             if missing.is_reset {
                 state = S::default();

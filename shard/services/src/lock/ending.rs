@@ -6,7 +6,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::lock::LockError;
-use crate::lock::protocol::{self, Progress, Target};
+use crate::lock::protocol::{self, AcquireProgress, Target};
 use crate::lock::request::Request;
 
 pub(crate) struct Ending<'a> {
@@ -66,8 +66,8 @@ impl<'a> Ending<'a> {
             match &mut self.step {
                 Attempt::Direct(request) => return request.run(deadline).await,
                 Attempt::WithIntent(request) => match request.run(deadline).await? {
-                    Progress::Ended(existed) => return Ok(existed),
-                    Progress::Intent(id) => {
+                    AcquireProgress::Ended(existed) => return Ok(existed),
+                    AcquireProgress::Intent(id) => {
                         self.confirm(id);
                         if had_intent && Instant::now() >= deadline {
                             return Err(LockError::Unanswered(None));

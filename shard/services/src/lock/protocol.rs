@@ -95,7 +95,7 @@ pub const STATISTICS: u16 = 216;
 pub const LEASES: u16 = 217;
 
 /// Ends a [`Target`] in two steps. The body is the target and an optional intent id, and the answer
-/// is [`Progress`].
+/// is [`AcquireProgress`].
 ///
 /// The first request records an intent to end the target, and the second confirms it by its id. An
 /// acquire by the same holder, or a keep-alive of the lease, cancels the intent. A request that
@@ -115,7 +115,7 @@ pub(crate) enum Target<'a> {
 
 /// The answer to [`END`]. The names of the variants are hashed, and must not change.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum Progress {
+pub(crate) enum AcquireProgress {
     /// The id of the intent to confirm.
     Intent(u64),
     /// Whether the target existed until now.

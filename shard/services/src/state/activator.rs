@@ -75,19 +75,19 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
                 let group = status.groups.get(backend.group(shard).number() as usize);
                 let progress = match group.filter(|group| group.has_joined()) {
                     Some(group) if held_back.contains(shard) && is_old_copy(group) => {
-                        Ok(Progress::HeldBack)
+                        Ok(ActivationProgress::HeldBack)
                     }
                     Some(group) => settle(&types, status.node, group, shard).await,
                     // The node reports that by itself.
-                    None => Ok(Progress::Waiting),
+                    None => Ok(ActivationProgress::Waiting),
                 };
                 (shard.clone(), progress)
             });
             for (shard, progress) in join_all(settled).await {
                 match progress {
-                    Ok(Progress::Done) => continue,
-                    Ok(Progress::Announced) => (backoff, has_announced) = (BACKOFF, true),
-                    Ok(Progress::HeldBack) => drop(held_back.insert(shard.clone())),
+                    Ok(ActivationProgress::Done) => continue,
+                    Ok(ActivationProgress::Announced) => (backoff, has_announced) = (BACKOFF, true),
+                    Ok(ActivationProgress::HeldBack) => drop(held_back.insert(shard.clone())),
                     progress => problem = problem.or_else(|| progress.err()),
                 }
                 pending.push(shard);
@@ -107,7 +107,7 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
 }
 
 /// How far a group has come.
-enum Progress {
+enum ActivationProgress {
     Done,
     /// The next step can follow soon.
     Announced,
@@ -127,13 +127,13 @@ async fn settle(
     node: NodeId,
     group: &GroupStatus,
     shard: &ShardKey,
-) -> Result<Progress, Error> {
+) -> Result<ActivationProgress, Error> {
     let peers = group.peers.iter().map(|peer| peer.node);
     let members: BTreeSet<_> =
         group.members.iter().chain(&group.learners).copied().chain(peers).collect();
     if !members.contains(&node) {
         // Two future validators would keep erasing each other's announcements.
-        return Ok(Progress::Waiting);
+        return Ok(ActivationProgress::Waiting);
     }
     // Waiting needs no barrier, which would keep idle groups awake. The end needs one, because this
     // node may have announced another program since the state that it has.
@@ -144,7 +144,7 @@ async fn settle(
         let own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
         let replayed = types.kv.session().backend().group_status(group.group);
         if replayed.as_ref().is_some_and(is_old_copy) && own.iter().all(is_usable) {
-            return Ok(Progress::HeldBack);
+            return Ok(ActivationProgress::HeldBack);
         }
         let step = async {
             if !own.iter().all(|status| status.is_announced_by(node)) {
@@ -159,11 +159,11 @@ async fn settle(
         };
         // Validators with access rules cannot write, so an operator has activated the types.
         let unless_denied = |error: Error| match error.kind() {
-            ErrorKind::Denied if own.iter().all(is_current) => Ok(Progress::Done),
+            ErrorKind::Denied if own.iter().all(is_current) => Ok(ActivationProgress::Done),
             _ => Err(failed(error)),
         };
         match step.await {
-            Ok(true) => return Ok(Progress::Announced),
+            Ok(true) => return Ok(ActivationProgress::Announced),
             Ok(false) => {}
             Err(error) => return unless_denied(error),
         }
@@ -177,7 +177,7 @@ async fn settle(
                     return unless_denied(error);
                 }
             } else if status.is_current {
-                waiting = waiting.or(Some(Ok(Progress::Waiting)));
+                waiting = waiting.or(Some(Ok(ActivationProgress::Waiting)));
             } else {
                 let problem = format!(
                     "version {} of type `{}` and its new commands wait for {} to run this program",
@@ -192,7 +192,7 @@ async fn settle(
             return waiting;
         }
     }
-    Ok(Progress::Done)
+    Ok(ActivationProgress::Done)
 }
 
 /// Returns whether the group takes the commands of a type without an activation.

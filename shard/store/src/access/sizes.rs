@@ -14,13 +14,13 @@ use super::policy::Policy;
 use crate::envelope::denial::{Denial, DenialKind};
 use crate::group::world::World;
 use crate::limits::NAMESPACE_BYTES;
-use crate::store::shard::State;
+use crate::store::shard::ShardState;
 use crate::{Refusal, ShardContext};
 
 /// Returns what a namespace adds to a total. The group evicts its history to make room for others,
 /// so that does not count. The state may be cold.
 #[inline]
-pub(crate) fn footprint(state: &State) -> u64 {
+pub(crate) fn footprint(state: &ShardState) -> u64 {
     if state.exists() { state.bytes - state.changes.bytes() } else { 0 }
 }
 
@@ -53,7 +53,7 @@ impl Totals {
         limit: Limit,
         world: &World,
         shard: &ShardKey,
-        state: &State,
+        state: &ShardState,
     ) -> SizeLimits {
         let own = footprint(state);
         let totals = policy.totals().filter(|(pattern, _)| pattern.matches(shard));

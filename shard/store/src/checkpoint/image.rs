@@ -11,10 +11,10 @@ use crate::checkpoint::shard_loader::{ShardLoader, damaged};
 use crate::extension::extensions::Extensions;
 use crate::store::deadline::Deadline;
 use crate::store::layout::{self, CHANGES, HEAD, Part};
-use crate::store::shard::State;
+use crate::store::shard::ShardState;
 
 /// Encodes a warm state. Equal states give equal bytes on all nodes.
-pub(crate) fn encode(state: &State) -> Vec<u8> {
+pub(crate) fn encode(state: &ShardState) -> Vec<u8> {
     // The charge for each item exceeds its overhead here.
     let mut image = Vec::with_capacity(usize::try_from(state.bytes).unwrap_or(0));
     push_pair(&mut image, HEAD, &[], &layout::encode_head(&state.head()));
@@ -33,7 +33,7 @@ pub(crate) fn decode(
     mut image: &[u8],
     extensions: &Extensions,
     deadlines: &mut Vec<Deadline>,
-) -> Result<State, RestoreError> {
+) -> Result<ShardState, RestoreError> {
     let Some((Part::Head, head)) = take_pair(&mut image) else {
         return Err(damaged("head", shard));
     };
@@ -87,7 +87,7 @@ mod tests {
         let extensions = Extensions::new(vec![Arc::new(KvExtension)], RuleBook::default());
         let shard = ShardKey::new("acme", "orders").unwrap();
         let decode = |image: &[u8]| decode(&shard, image, &extensions, &mut Vec::new());
-        let mut state = State::new();
+        let mut state = ShardState::new();
         for key in [b"a", b"b"] {
             state.revision += 1;
             let (row, mark) = (Row::new(key, &[1; 30]), Mark::NEW);

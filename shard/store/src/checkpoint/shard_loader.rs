@@ -10,14 +10,14 @@ use crate::rows::{Cell, RowsLoader};
 use crate::store::changes::{Change, ChangeList, Written};
 use crate::store::deadline::Deadline;
 use crate::store::layout::{self, StoredChange};
-use crate::store::shard::{ShardView, State, row_cost};
+use crate::store::shard::{ShardState, ShardView, row_cost};
 
 /// A shard being restored. Its head, rows and changes are contiguous in the checkpoint.
 pub(crate) struct ShardLoader<'a> {
     pub(crate) shard: ShardKey,
     /// The prefix of all its keys in the checkpoint.
     pub(crate) prefix: Vec<u8>,
-    state: State,
+    state: ShardState,
     /// The table whose rows are being read, which `state` lacks until it is complete.
     table: Option<(u8, RowsLoader)>,
     /// The byte count in the head, which the restored data must match.
@@ -31,7 +31,7 @@ impl<'a> ShardLoader<'a> {
         value: &[u8],
         extensions: &'a Extensions,
     ) -> Result<Self, RestoreError> {
-        let mut state = State::new();
+        let mut state = ShardState::new();
         let head = layout::decode_head(value)
             // A valid change counter is never close to overflowing.
             .filter(|head| head.compacted <= head.revision && head.first_change < u64::MAX / 2)
@@ -123,7 +123,7 @@ impl<'a> ShardLoader<'a> {
         })
     }
 
-    pub(crate) fn finish(mut self) -> Result<State, RestoreError> {
+    pub(crate) fn finish(mut self) -> Result<ShardState, RestoreError> {
         self.finish_table();
         if self.state.bytes != self.bytes {
             return Err(damaged("row count", &self.shard));

@@ -17,7 +17,7 @@ use crate::store::scratch::file::ColdFile;
 use crate::store::scratch::status::ColdStatus;
 use crate::store::scratch::store::{Record, Store};
 use crate::store::scratch::stub::Stub;
-use crate::store::shard::{Shard, ShardView, State};
+use crate::store::shard::{Shard, ShardState, ShardView};
 
 /// A sweep leaves `1 / HEADROOM_PART` of the memory limit free for the loads until the next one.
 const HEADROOM_PART: u64 = 8;
@@ -142,7 +142,7 @@ impl GroupCooling {
     }
 
     /// Creates a restored shard, which is cold unless it is too large or cannot be written.
-    pub(crate) fn restored(&self, key: ShardKey, mut state: State) -> Arc<Shard> {
+    pub(crate) fn restored(&self, key: ShardKey, mut state: ShardState) -> Arc<Shard> {
         // The store counts a failure, and the next sweep reports it.
         if self.is_small(&state)
             && let Ok(record) = self.node.store.write(&image::encode(&state))
@@ -157,7 +157,7 @@ impl GroupCooling {
 
     /// Makes a cold shard warm. `state` is its locked state.
     #[cold]
-    pub(crate) fn load(&self, shard: &Arc<Shard>, state: &mut State) -> Result<(), LoadError> {
+    pub(crate) fn load(&self, shard: &Arc<Shard>, state: &mut ShardState) -> Result<(), LoadError> {
         let mut loaded = self.copy(shard.key(), state)?;
         state.swap_contents(&mut loaded);
         state.cold = None;
@@ -167,7 +167,7 @@ impl GroupCooling {
     }
 
     /// Returns a warm copy of a cold state, without its retained history.
-    pub(crate) fn copy(&self, key: &ShardKey, state: &State) -> Result<State, LoadError> {
+    pub(crate) fn copy(&self, key: &ShardKey, state: &ShardState) -> Result<ShardState, LoadError> {
         let stub = state.cold.as_ref().expect("only a cold shard is loaded");
         let read = stub.record.read().and_then(|bytes| {
             // The deadlines never left the group's index.
@@ -230,7 +230,7 @@ impl GroupCooling {
         Ok(true)
     }
 
-    fn is_small(&self, state: &State) -> bool {
+    fn is_small(&self, state: &ShardState) -> bool {
         // The values of replicated types have no place in the file.
         state.bytes <= self.node.limits.namespace_bytes_max
             && ShardView { state }.is_empty(VALUE_TABLE)
@@ -238,9 +238,9 @@ impl GroupCooling {
 }
 
 /// Replaces the rows and changes of a state with a stub, and returns them.
-fn make_cold(state: &mut State, record: Record) -> State {
+fn make_cold(state: &mut ShardState, record: Record) -> ShardState {
     state.cold = Some(Stub::new(record, state.keys(), &state.changes));
-    let mut contents = State::new();
+    let mut contents = ShardState::new();
     contents.changes = state.changes.counters();
     state.swap_contents(&mut contents);
     contents

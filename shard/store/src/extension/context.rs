@@ -14,7 +14,7 @@ use crate::rows::row::{HEADER_BYTES, Row, RowView};
 use crate::store::changes::{Change, Write, Written};
 use crate::store::core::Core;
 use crate::store::deadline::Deadline;
-use crate::store::shard::{Shard, ShardView, State, row_cost};
+use crate::store::shard::{Shard, ShardState, ShardView, row_cost};
 use crate::{Refusal, Table};
 
 /// One operation on one shard: reads and writes of the extension's own tables.
@@ -25,7 +25,7 @@ use crate::{Refusal, Table};
 pub struct ShardContext<'a> {
     core: &'a mut Core,
     shard: &'a Arc<Shard>,
-    state: &'a mut State,
+    state: &'a mut ShardState,
     tables: &'static [Table],
     log_time: LogTime,
     /// The state limit to restore on rollback, since the operation may change it.
@@ -40,7 +40,7 @@ impl<'a> ShardContext<'a> {
     pub(crate) fn new(
         core: &'a mut Core,
         shard: &'a Arc<Shard>,
-        state: &'a mut State,
+        state: &'a mut ShardState,
         tables: &'static [Table],
         log_time: LogTime,
     ) -> Self {
@@ -273,7 +273,7 @@ impl<'a> ShardContext<'a> {
     }
 
     /// Returns the state beyond the rows. A rollback does not undo changes to it.
-    pub(crate) const fn parts(&mut self) -> (&mut Core, &Arc<Shard>, &mut State) {
+    pub(crate) const fn parts(&mut self) -> (&mut Core, &Arc<Shard>, &mut ShardState) {
         (self.core, self.shard, self.state)
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_replicator::{LogTime, Outcomes, planted};
 
 use crate::store::core::Core;
-use crate::store::shard::{Shard, State};
+use crate::store::shard::{Shard, ShardState};
 use crate::{Refusal, ShardContext, Table};
 
 /// Commits what `apply` writes to a shard, or rolls it back after a refusal.
@@ -13,7 +13,7 @@ use crate::{Refusal, ShardContext, Table};
 pub(crate) fn transact(
     core: &mut Core,
     shard: &Arc<Shard>,
-    state: &mut State,
+    state: &mut ShardState,
     tables: &'static [Table],
     now: LogTime,
     outcomes: &mut Outcomes,

@@ -17,17 +17,17 @@ use quorate_replicator::ShardKey;
 #[derive(Debug, Default)]
 pub struct Occupancy {
     has_any: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<OccupancyState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct OccupancyState {
     /// One entry for each live `Occupied`. The list is short, because slow work needs a thread.
     occupied: Vec<ShardKey>,
     waiting: Vec<Waker>,
 }
 
-impl State {
+impl OccupancyState {
     fn has(&self, shard: Option<&ShardKey>) -> bool {
         self.occupied.iter().any(|it| shard.is_none_or(|shard| it.as_str() == shard.as_str()))
     }
@@ -62,7 +62,7 @@ impl Occupancy {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, OccupancyState> {
         self.state.lock()
     }
 }

@@ -12,7 +12,7 @@ use crate::extension::extensions::Extensions;
 use crate::group::world::World;
 use crate::store::core::Core;
 use crate::store::deadline::Deadline;
-use crate::store::shard::{Shard, State};
+use crate::store::shard::{Shard, ShardState};
 use crate::{Refusal, envelope, legacy};
 
 /// The kind of the operation, and the code of its refusals.
@@ -29,7 +29,7 @@ pub(crate) struct Removal<'a> {
     pub(crate) world: &'a World,
     pub(crate) extensions: &'a Extensions,
     pub(crate) shard: &'a Arc<Shard>,
-    pub(crate) state: &'a mut State,
+    pub(crate) state: &'a mut ShardState,
 }
 
 impl Removal<'_> {
@@ -66,7 +66,7 @@ impl Removal<'_> {
         let Self { core, world, shard, state, .. } = self;
         // The removal takes a revision, so that every watch of the namespace learns of it.
         world.raise_floor(state.revision + 1);
-        let mut removed = std::mem::replace(state, State::above(world.floor()));
+        let mut removed = std::mem::replace(state, ShardState::above(world.floor()));
         // The group's retention still counts these versions, and drops them in their turn.
         state.retained = std::mem::take(&mut removed.retained);
         core.bytes -= removed.bytes;

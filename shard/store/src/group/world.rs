@@ -17,7 +17,7 @@ use crate::cold::cooling::{GroupCooling, LoadError};
 use crate::group::group_query::LastBatch;
 use crate::store::changes::waiters::Waiters;
 use crate::store::routing::placements::Placements;
-use crate::store::shard::{Shard, ShardView, State};
+use crate::store::shard::{Shard, ShardState, ShardView};
 
 /// The least that the load of a cold shard counts for, because each one waits for the disk.
 const LOAD_BYTES_MIN: u64 = 1 << 20;
@@ -117,7 +117,7 @@ impl World {
             // A floor from before the lookup could miss the removal of this namespace, and one from
             // after it could exceed the revisions with which the namespace has just been created.
             if floor == self.floor() {
-                return Ok(read(ShardView { state: &State::above(floor) }));
+                return Ok(read(ShardView { state: &ShardState::above(floor) }));
             }
         }
     }
@@ -171,7 +171,7 @@ impl World {
     pub(crate) fn lock<'a>(
         &self,
         shard: &'a Shard,
-    ) -> Result<RwLockReadGuard<'a, State>, ReadError> {
+    ) -> Result<RwLockReadGuard<'a, ShardState>, ReadError> {
         readable(shard, shard.state.read().map_err(|_| self.poisoned(shard))?)
     }
 
@@ -181,7 +181,7 @@ impl World {
     ///
     /// If the shard cannot be loaded. This stops the group.
     #[inline]
-    pub(crate) fn write<'a>(&self, shard: &'a Arc<Shard>) -> RwLockWriteGuard<'a, State> {
+    pub(crate) fn write<'a>(&self, shard: &'a Arc<Shard>) -> RwLockWriteGuard<'a, ShardState> {
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
         if let Err(cause) = self.load(shard, &mut state) {
             panic!("{cause}");
@@ -196,14 +196,14 @@ impl World {
     }
 
     #[inline]
-    fn load(&self, shard: &Arc<Shard>, state: &mut State) -> Result<(), LoadError> {
+    fn load(&self, shard: &Arc<Shard>, state: &mut ShardState) -> Result<(), LoadError> {
         if state.cold.is_some() { self.cooling().load(shard, state) } else { Ok(()) }
     }
 
     fn read_copy<T>(
         &self,
         shard: &Shard,
-        state: RwLockReadGuard<'_, State>,
+        state: RwLockReadGuard<'_, ShardState>,
         read: impl FnOnce(ShardView<'_>) -> T,
     ) -> Result<T, ReadError> {
         let copy = self.cooling().copy(shard.key(), &state);
@@ -310,8 +310,8 @@ impl World {
 #[inline]
 fn readable<'a>(
     shard: &Shard,
-    state: RwLockReadGuard<'a, State>,
-) -> Result<RwLockReadGuard<'a, State>, ReadError> {
+    state: RwLockReadGuard<'a, ShardState>,
+) -> Result<RwLockReadGuard<'a, ShardState>, ReadError> {
     if state.phase().is_readable() { Ok(state) } else { Err(moving(shard.key())) }
 }
 

@@ -10,13 +10,13 @@ use crate::group::world::World;
 use crate::kv::{TABLE, kind, plain_put};
 use crate::rows::{self, PREFETCH_KEYS, Rows};
 use crate::store::journal::Journal;
-use crate::store::shard::State;
+use crate::store::shard::ShardState;
 
 /// A smaller table is likely to be in the cache, so a second lookup would only cost time.
 const ROWS_MIN: usize = 4096;
 
 /// Speeds up the plain puts among the first [`PREFETCH_KEYS`] frames, and changes nothing.
-pub(crate) fn prefetch(frames: &[BatchFrame], state: &State, journal: &Journal) {
+pub(crate) fn prefetch(frames: &[BatchFrame], state: &ShardState, journal: &Journal) {
     if frames.len() < 2 {
         return;
     }

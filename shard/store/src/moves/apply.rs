@@ -26,7 +26,7 @@ use crate::store::deadline::Deadline;
 use crate::store::jumps::Jumps;
 use crate::store::layout;
 use crate::store::routing::placement::{Phase, Placement, Role};
-use crate::store::shard::{Shard, State, row_cost};
+use crate::store::shard::{Shard, ShardState, row_cost};
 
 /// The most names in a listing.
 pub(crate) const LISTING_MAX: usize = 1000;
@@ -59,7 +59,7 @@ pub(crate) struct MoveContext<'a> {
     pub(crate) woken: &'a mut Vec<Waker>,
     pub(crate) outcomes: &'a mut Outcomes,
     pub(crate) shard: &'a Arc<Shard>,
-    pub(crate) state: &'a mut State,
+    pub(crate) state: &'a mut ShardState,
     pub(crate) now: LogTime,
 }
 
@@ -369,7 +369,7 @@ fn next_page(placement: &Placement) -> Cursor {
 }
 
 /// Returns the entries of a serving shard in the deadline index.
-fn deadlines<'a>(shard: &'a Shard, state: &'a State) -> impl Iterator<Item = Deadline> {
+fn deadlines<'a>(shard: &'a Shard, state: &'a ShardState) -> impl Iterator<Item = Deadline> {
     state.all_rows().filter_map(|(table, row)| {
         let at = state.due_at(row)?;
         Some(Deadline { at, shard: shard.key().clone(), table, key: row.key().into() })

@@ -15,7 +15,7 @@ use crate::store::jumps::Jumps;
 use crate::store::layout::{self, CHANGES, Part, StoredChange, TABLE_MAX};
 use crate::store::routing::placement::Placement;
 use crate::store::rules_version;
-use crate::store::shard::{State, row_cost};
+use crate::store::shard::{ShardState, row_cost};
 use crate::{Refusal, legacy};
 
 /// The highest counter or time in a page. No valid one is close to overflowing.
@@ -26,7 +26,7 @@ const NUMBER_MAX: u64 = u64::MAX / 4;
 const JUMPS_KEY: &[u8] = &[u8::MAX; 10];
 
 /// Returns the pieces from `at` on, and whether they are the last.
-pub(super) fn cut(state: &State, at: &Cursor, bytes_max: usize) -> (Vec<Piece>, bool) {
+pub(super) fn cut(state: &ShardState, at: &Cursor, bytes_max: usize) -> (Vec<Piece>, bool) {
     let (mut pieces, mut room) = (Vec::new(), bytes_max);
     let mut offset = usize::try_from(at.offset).unwrap_or(usize::MAX);
     for (key, value) in pairs_from(state, &at.key) {
@@ -46,7 +46,7 @@ pub(super) fn cut(state: &State, at: &Cursor, bytes_max: usize) -> (Vec<Piece>, 
 }
 
 /// Returns the rows, changes and jumps whose keys are at least `from`, in their stored form.
-fn pairs_from<'a>(state: &'a State, from: &'a [u8]) -> impl Iterator<Item = (Bytes, Bytes)> {
+fn pairs_from<'a>(state: &'a ShardState, from: &'a [u8]) -> impl Iterator<Item = (Bytes, Bytes)> {
     let (first_table, first_key) = from.split_first().unwrap_or((&0, &[]));
     let rows = (*first_table..=TABLE_MAX).flat_map(move |table| {
         let start = if table == *first_table { first_key } else { &[] };

@@ -25,7 +25,7 @@ use crate::envelope::{self, decode_body, write_body};
 use crate::extension::idempotency::replies::Once;
 use crate::extension::transact::transact;
 use crate::store::core::Core;
-use crate::store::shard::{Shard, ShardView, State};
+use crate::store::shard::{Shard, ShardState, ShardView};
 use crate::{Refusal, ShardContext, legacy};
 
 /// One operation on one shard.
@@ -34,7 +34,7 @@ pub(crate) struct TypeOperation<'a> {
     pub(crate) core: &'a mut Core,
     pub(crate) types: &'a mut TypesState,
     pub(crate) shard: &'a Arc<Shard>,
-    pub(crate) state: &'a mut State,
+    pub(crate) state: &'a mut ShardState,
     pub(crate) outcomes: &'a mut Outcomes,
     pub(crate) admission: Admission<'a>,
     pub(crate) limits: SizeLimits,

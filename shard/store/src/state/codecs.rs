@@ -30,13 +30,13 @@ pub struct Codecs {
     pub queries: BTreeMap<&'static str, (Codec, Codec)>,
 }
 
-type Source<'a, 'de> = &'a mut dyn erased_serde::Deserializer<'de>;
+type ErasedDeserializer<'a, 'de> = &'a mut dyn erased_serde::Deserializer<'de>;
 type Decoded = Box<dyn erased_serde::Serialize>;
 
 /// The conversions of one Rust type.
 #[derive(Clone, Copy, Debug)]
 pub struct Codec {
-    encode: fn(Source<'_, '_>) -> Result<Vec<u8>, String>,
+    encode: fn(ErasedDeserializer<'_, '_>) -> Result<Vec<u8>, String>,
     decode: fn(&[u8]) -> Result<Decoded, String>,
     convert: fn(&[u8], Encoding) -> Result<Vec<u8>, String>,
     pub(super) echo: fn(&[u8], &mut Writer) -> Written,

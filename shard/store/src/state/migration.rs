@@ -11,7 +11,7 @@ use super::row::TABLES;
 use crate::extension::transact::transact;
 use crate::group::world::World;
 use crate::store::core::Core;
-use crate::store::shard::{Shard, State};
+use crate::store::shard::{Shard, ShardState};
 
 /// The migration of one value.
 pub(crate) struct Migration {
@@ -54,7 +54,7 @@ impl Migration {
         &self,
         core: &mut Core,
         types: &mut TypesState,
-        state: &mut State,
+        state: &mut ShardState,
         batch: &Batch<'_>,
         outcomes: &mut Outcomes,
     ) {

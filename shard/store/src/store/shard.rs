@@ -28,13 +28,13 @@ pub(crate) struct Shard {
     ///
     /// The state may be cold. To reach rows or changes, lock it through the `World`.
     /// std's lock, because its poisoning keeps readers from half an operation after a panic.
-    pub(crate) state: RwLock<State>,
+    pub(crate) state: RwLock<ShardState>,
     /// The number of sweeps for cold shards since the last use.
     idle_sweeps: AtomicU32,
 }
 
 impl Shard {
-    pub(crate) fn new(key: ShardKey, state: State) -> Arc<Self> {
+    pub(crate) fn new(key: ShardKey, state: ShardState) -> Arc<Self> {
         Arc::new(Self { key, state: RwLock::new(state), idle_sweeps: AtomicU32::new(0) })
     }
 
@@ -68,7 +68,7 @@ impl fmt::Debug for Shard {
 
 /// The contents of a shard.
 #[derive(Debug)]
-pub(crate) struct State {
+pub(crate) struct ShardState {
     /// Tables by number. A shard has few, so lookups are linear.
     tables: Vec<(u8, Rows)>,
     pub(crate) values: Values,
@@ -99,7 +99,7 @@ pub(crate) struct Head {
     pub(crate) placement: Option<Arc<Placement>>,
 }
 
-impl State {
+impl ShardState {
     /// Creates the state of an unused namespace.
     pub(crate) fn new() -> Self {
         Self {
@@ -264,7 +264,7 @@ pub(crate) fn row_cost(row: &Row) -> u64 {
 /// A consistent, read-only view of a shard between two operations.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardView<'a> {
-    pub(crate) state: &'a State,
+    pub(crate) state: &'a ShardState,
 }
 
 impl<'a> ShardView<'a> {

@@ -135,7 +135,7 @@ impl Sending {
         let id = BulkId(plan.id(shared.transport.local_id()));
         let source = Arc::new(Mutex::new(SnapshotSource::new(pin, plan)));
         let source =
-            Arc::new(Source { source, shared: Arc::clone(shared), sent: Arc::clone(&sent) });
+            Arc::new(PacedSource { source, shared: Arc::clone(shared), sent: Arc::clone(&sent) });
         let transfer = shared.transport.send_bulk(to, BulkOffer { id, bytes, head }, source);
         tokio::select! {
             biased;
@@ -201,20 +201,20 @@ async fn stalled(sent: &SendProgress, after: Duration) {
 }
 
 /// Reads the snapshot for the transport, within the rate limit.
-struct Source {
+struct PacedSource {
     source: Arc<Mutex<SnapshotSource>>,
     shared: Arc<Shared>,
     sent: Arc<SendProgress>,
 }
 
-impl std::fmt::Debug for Source {
+impl std::fmt::Debug for PacedSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Source").field("sent", &self.sent).finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl BulkSource for Source {
+impl BulkSource for PacedSource {
     async fn read(&self, offset: u64, bytes_max: usize) -> Result<Bytes, String> {
         let cached = || {
             // Do not block: the lock is held during disk reads.

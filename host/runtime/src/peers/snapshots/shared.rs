@@ -36,12 +36,12 @@ pub(super) struct Shared {
     pub(super) lacks_room: Arc<AtomicBool>,
     /// How much space it has lacked, until the room takes this number and trims the log.
     pub(super) lacking_bytes: Arc<AtomicU64>,
-    state: Mutex<State>,
+    state: Mutex<TransfersState>,
 }
 
 /// The registered groups, peers and tasks.
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct TransfersState {
     pub(super) groups: BTreeMap<GroupId, Arc<GroupSide>>,
     /// One permit per peer, so that each is sent one snapshot at a time.
     pub(super) peers: BTreeMap<NodeId, Arc<Semaphore>>,
@@ -59,7 +59,7 @@ impl Shared {
         config: SnapshotsConfig,
         report: OnSnapshot,
     ) -> Self {
-        let state = State { tasks: Some(JoinSet::new()), ..State::default() };
+        let state = TransfersState { tasks: Some(JoinSet::new()), ..TransfersState::default() };
         Self {
             transport,
             runtime,
@@ -78,7 +78,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, TransfersState> {
         self.state.lock()
     }
 

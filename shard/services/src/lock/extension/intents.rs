@@ -4,7 +4,7 @@
 use quorate_shard::{Refusal, ShardContext};
 
 use crate::lock::extension::{leases, locks};
-use crate::lock::protocol::{Progress, Target};
+use crate::lock::protocol::{AcquireProgress, Target};
 use crate::lock::row::{self, INTENTS};
 
 /// How long an intent remains. A client that confirms it later gets a new one.
@@ -15,19 +15,19 @@ pub(super) fn end(
     context: &mut ShardContext<'_>,
     target: Target<'_>,
     confirmed: Option<u64>,
-) -> Result<Progress, Refusal> {
-    let Some(key) = key(context, target)? else { return Ok(Progress::Ended(false)) };
+) -> Result<AcquireProgress, Refusal> {
+    let Some(key) = key(context, target)? else { return Ok(AcquireProgress::Ended(false)) };
     let Some((id, _)) = context.get(INTENTS, &key).map(row::decode).transpose()? else {
         let (id, expires) = (context.revision(), context.log_time().plus_ms(INTENT_MS));
         // A release must succeed in a full state. Each claim or lease has at most one intent.
         context.put_beyond_limits(INTENTS, &key, Some(expires), &[&row::encode(&id)])?;
-        return Ok(Progress::Intent(id));
+        return Ok(AcquireProgress::Intent(id));
     };
     if confirmed != Some(id) {
-        return Ok(Progress::Intent(id));
+        return Ok(AcquireProgress::Intent(id));
     }
     context.remove(INTENTS, &key);
-    Ok(Progress::Ended(match target {
+    Ok(AcquireProgress::Ended(match target {
         Target::Grant { name, token } => locks::release(context, name, token)?,
         Target::Claim { name, holder } => locks::leave(context, name, holder)?,
         Target::Lease { id } => leases::revoke(context, id)?,

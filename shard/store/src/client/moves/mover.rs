@@ -28,7 +28,7 @@ pub(super) struct Mover<'a> {
 }
 
 /// The group that has the complete state of the namespace, or had it last.
-pub(super) struct Source {
+pub(super) struct SourceGroup {
     pub(super) group: GroupId,
     pub(super) role: Role,
     bytes: u64,
@@ -85,7 +85,7 @@ impl Mover<'_> {
     }
 
     /// Follows the references from the home group.
-    pub(super) async fn find(&self) -> Result<Source, MoveError> {
+    pub(super) async fn find(&self) -> Result<SourceGroup, MoveError> {
         let mut group = self.kv.session().backend().group(&self.shard);
         for visit in 0..2 * self.status().groups.len() + EXTRA_VISITS {
             let Report { protocol, holding, .. } = self.report(group, Action::Inspect).await?;
@@ -97,7 +97,7 @@ impl Mover<'_> {
                 None => return Err(self.inconsistent()),
             };
             if role.phase.is_readable() {
-                return Ok(Source { group, role, bytes, protocol });
+                return Ok(SourceGroup { group, role, bytes, protocol });
             }
             group = role.peer;
         }
@@ -105,7 +105,7 @@ impl Mover<'_> {
     }
 
     /// Checks everything that can be known before writes have to wait.
-    async fn prepare(&self, source: &Source, to: GroupId) -> Result<(), MoveError> {
+    async fn prepare(&self, source: &SourceGroup, to: GroupId) -> Result<(), MoveError> {
         let status = self.status();
         check_members(&status, source.group, to).map_err(|reason| self.refused(to, reason))?;
         if to.number() as usize >= status.home_groups().len() {
@@ -140,7 +140,7 @@ impl Mover<'_> {
     }
 
     /// Completes a move. If the target refuses a page, the source serves again.
-    async fn complete_or_cancel(&self, source: &Source) -> Result<(), MoveError> {
+    async fn complete_or_cancel(&self, source: &SourceGroup) -> Result<(), MoveError> {
         match self.conclude(source, Intent::Complete).await {
             Err(error @ MoveError::Step(KvError::Refused(_))) => {
                 self.conclude(source, Intent::Cancel).await?;
@@ -153,7 +153,7 @@ impl Mover<'_> {
     }
 
     /// Gets the target of a fenced source to decide, and passes its decision to the source.
-    async fn conclude(&self, source: &Source, intent: Intent) -> Result<(), MoveError> {
+    async fn conclude(&self, source: &SourceGroup, intent: Intent) -> Result<(), MoveError> {
         let Role { epoch, peer: to, .. } = source.role;
         let mut target = self.holding(to, Action::Inspect).await?;
         let decision = loop {
@@ -188,7 +188,7 @@ impl Mover<'_> {
     }
 
     /// Removes what the last move of a serving namespace has left in its other group.
-    async fn clean_up(&self, source: &Source) -> Result<(), MoveError> {
+    async fn clean_up(&self, source: &SourceGroup) -> Result<(), MoveError> {
         let Role { epoch, peer, .. } = source.role;
         if epoch == 0 {
             return Ok(());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::findings::{Doubt, Source};
+use super::findings::{Doubt, FindingSource};
 use super::tree::{Node, Tree, local_hash};
 use super::trial::NEIGHBOURS_AS_PROOF;
 use super::trials::{self, Echo};
@@ -30,7 +30,7 @@ pub(crate) fn check(first: &[u8], again: &[u8], echo: Echo<'_>) -> Result<Option
     let unnoticed = unexplained.keys().copied().find(|at| !tree.node(*at).has_negative_zero());
     let doubt = |&at: &usize| {
         let count = tree.node(at).count().filter(|count| *count > 1)?;
-        Some(Doubt { at, items: 0..count, source: Source::Table })
+        Some(Doubt { at, items: 0..count, source: FindingSource::Table })
     };
     let doubts = Vec::from_iter(unexplained.keys().filter_map(doubt));
     for at in trials::find_forgetful(&tree, &doubts, echo) {
@@ -53,7 +53,7 @@ pub(super) fn is_shuffled(first: &[u8], again: &[u8], doubts: &[Doubt]) -> Resul
     let (first, again, mut reordered) = (Tree::of(first)?, Tree::of(again)?, Vec::new());
     let doubts = BTreeMap::from_iter(doubts.iter().map(|doubt| (doubt.at, doubt)));
     let is_shuffled = |Reordered { at, indexes, .. }: &Reordered| {
-        let Some(Doubt { items, source: Source::Table, .. }) = doubts.get(at) else {
+        let Some(Doubt { items, source: FindingSource::Table, .. }) = doubts.get(at) else {
             return false;
         };
         let own = indexes.get(items.clone()).unwrap_or_default();

@@ -56,12 +56,12 @@ pub(super) struct Doubt {
     /// The offset of their list or map.
     pub(super) at: usize,
     pub(super) items: Range<usize>,
-    pub(super) source: Source,
+    pub(super) source: FindingSource,
 }
 
 /// Where the items of a [`Doubt`] come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum FindingSource {
     /// The source is unknown, so the order may matter for some items and not for others. In serde's
     /// buffer, for example, the fields of a struct look like the entries of its flattened map.
     Unknown,

@@ -16,7 +16,7 @@
 
 use std::ops::Range;
 
-use super::findings::{Doubt, Source};
+use super::findings::{Doubt, FindingSource};
 
 /// How often adjacent items must keep their order before a collection counts as ordered. A hash
 /// table keeps it with a probability of at most 9/16 each time, and so passes in one of 10^18
@@ -73,7 +73,7 @@ impl Trial {
         let stage = if is_map { Stage::Reverse } else { Stage::Repeat };
         let mut trial =
             Self { doubt, has_inner, is_awaited: false, stage, evidence: Evidence::default() };
-        if trial.doubt.source == Source::HashSet {
+        if trial.doubt.source == FindingSource::HashSet {
             trial.forget();
         }
         trial
@@ -144,7 +144,7 @@ impl Trial {
             echoes[usize::from(is_reversed)].get_or_insert_with(|| indexes.into()) != indexes;
         let is_whole = !links.contains(&Link::Broken);
         let is_shuffled = !is_whole || is_reversed && links.iter().any(|it| *it != links[0]);
-        if echoes[0] == echoes[1] || self.doubt.source == Source::Table && is_shuffled {
+        if echoes[0] == echoes[1] || self.doubt.source == FindingSource::Table && is_shuffled {
             return self.forget();
         }
         // Between blocks that have never moved by chance, a single link may yet do so.

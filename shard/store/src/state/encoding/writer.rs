@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use serde::ser::{self, Serialize, Serializer};
 
-use super::findings::{Doubt, Findings, Source};
+use super::findings::{Doubt, FindingSource, Findings};
 use super::known_types::{Order, has_lock};
 use super::legacy::guessed::{Guesses, Site, has_random_order};
 use super::set_aside::{self, PLACEHOLDER};
@@ -448,15 +448,17 @@ impl Items<'_> {
         let source = match (guesses, self.order, self.site) {
             (Some(guesses), ..) => return guesses.arrange(self.site, bytes, &self.run),
             _ if self.count < self.first + 2 => return,
-            (_, Order::Random, _) if findings.has_any_behind(self.at.start) => Source::HashSet,
+            (_, Order::Random, _) if findings.has_any_behind(self.at.start) => {
+                FindingSource::HashSet
+            }
             (_, Order::Random, _) => return Guesses::default().arrange(None, bytes, &self.run),
             // A flattened or tagged map passes references to its keys and values.
             (.., Some(Site { types: [_, key, value] }))
                 if key.starts_with('&') && value.starts_with('&') =>
             {
-                Source::Table
+                FindingSource::Table
             }
-            _ => Source::Unknown,
+            _ => FindingSource::Unknown,
         };
         findings.doubts.push(Doubt { at: self.at.start, items: self.first..self.count, source });
     }

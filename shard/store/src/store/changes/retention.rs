@@ -8,7 +8,7 @@ use crate::rows::row::Row;
 use crate::store::changes::Write;
 use crate::store::changes::history_budget::HistoryBudget;
 use crate::store::changes::retained::{Retained, Version};
-use crate::store::shard::{Shard, State};
+use crate::store::shard::{Shard, ShardState};
 
 /// The rows that one operation replaces may take `1 / REPLACED_PART` of the limit. A bulk delete of
 /// large values would otherwise displace all history, including its own changes.
@@ -36,7 +36,7 @@ impl Retention {
     pub(crate) fn add(
         &mut self,
         shard: &Arc<Shard>,
-        state: &mut State,
+        state: &mut ShardState,
         tables: &[Table],
         writes: &mut [Write],
     ) {
@@ -65,7 +65,7 @@ impl Retention {
     }
 
     /// Drops all versions of a shard, which would have a gap if it returned from another group.
-    pub(crate) fn forget(&mut self, shard: &Arc<Shard>, state: &mut State) {
+    pub(crate) fn forget(&mut self, shard: &Arc<Shard>, state: &mut ShardState) {
         state.retained = Retained::default();
         self.runs.retain(|(other, _)| !Arc::ptr_eq(other, shard));
         self.bytes = self.runs.iter().map(|(_, bytes)| bytes).sum();
