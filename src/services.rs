@@ -7,8 +7,8 @@ use quorate_shard::{Shards, ShardsBuilder};
 
 use crate::{Config, cold};
 
-/// Returns a builder with the standard services: the key-value store, [locks](quorate_lock), the
-/// [event store](quorate_events), and the key spaces of the [etcd API](quorate_etcd).
+/// Returns a builder with the standard services: the key-value store, [locks](crate::lock), the
+/// [event store](crate::events), and the key spaces of the etcd API.
 pub fn shards() -> ShardsBuilder {
     with_verifier(Shards::builder().extension(LockExtension).extension(Events).extension(Etcd))
 }

@@ -22,7 +22,7 @@ use quorate_replicator::limits::BATCH_BYTES_MAX;
 use quorate_replicator::{
     AdminError, Capabilities, Capability, NodeId, PeerStatus, Role, Tolerance,
 };
-use quorate_storage::{Body, Entry, Index, Record, Recovered, Seq, Tag};
+use quorate_driver_api::{Body, Entry, Index, Record, Recovered, Seq, Tag};
 
 const TICK: TimerId = TimerId(0);
 const TICK_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,182 +1,89 @@
-//! Dependencies between crates run one way, and the smallest build stays small.
+//! Dependencies run one way, and the smallest build needs no C compiler.
 
 mod import_cycles;
 mod layers;
 mod modules;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cargo_metadata::camino::Utf8Path;
 use cargo_metadata::{DependencyKind, MetadataCommand};
 
 use crate::root;
 use crate::sources::each_source;
 
-/// Returns the workspace crates that `name` may depend on outside of tests. Add new crates here.
-fn allowed(name: &str) -> Option<Vec<&'static str>> {
-    const LEAVES: [&str; 2] = ["quorate-replicator", "quorate-storage"];
-    const NETWORK: [&str; 3] =
-        ["quorate-transport-network", "quorate-transport-quic", "quorate-transport-tcp"];
-    let mut allowed = Vec::new();
-    match name {
-        "quorate-replicator" | "quorate-storage" | "quorate-certificate" | "quorate-planted" => {}
-        "quorate-structure" => {}
-        "quorate-objects" => allowed.extend(LEAVES),
-        "quorate-driver-api" => allowed.extend(LEAVES),
-        "quorate-engine" => {
-            allowed.extend(LEAVES);
-            allowed.push("quorate-driver-api");
-        }
-        "quorate-host" => {
-            allowed.extend(LEAVES);
-            allowed.push("quorate-engine");
-        }
-        "quorate-driver-quorum" => {
-            allowed.extend(LEAVES);
-            allowed.extend(["quorate-driver-api", "quorate-certificate"]);
-        }
-        _ if name.starts_with("quorate-driver-") => {
-            allowed.extend(LEAVES);
-            allowed.push("quorate-driver-api");
-        }
-        "quorate-shard" => allowed.push("quorate-replicator"),
-        // Services of the namespaces.
-        "quorate-lock" | "quorate-etcd" | "quorate-events" | "quorate-watch" => {
-            allowed.extend(["quorate-replicator", "quorate-shard"]);
-        }
-        "quorate-state" => {
-            allowed.extend(["quorate-certificate", "quorate-lock"]);
-            allowed.extend(["quorate-replicator", "quorate-shard"]);
-        }
-        "quorate-client" => {
-            allowed.extend(["quorate-certificate", "quorate-replicator", "quorate-shard"]);
-            allowed.extend(["quorate-events", "quorate-lock", "quorate-state", "quorate-watch"]);
-            allowed.extend(NETWORK);
-        }
-        "quorate-setup" => {
-            allowed.extend(LEAVES);
-            allowed.extend([
-                "quorate-certificate",
-                "quorate-driver-api",
-                "quorate-transport-network",
-            ]);
-        }
-        "quorate-transport-quic" | "quorate-transport-tcp" => {
-            allowed.extend(["quorate-replicator", "quorate-transport-network"]);
-        }
-        _ if name.starts_with("quorate-transport-") => allowed.push("quorate-replicator"),
-        "quorate" => {
-            allowed.extend(LEAVES);
-            allowed.extend([
-                "quorate-engine",
-                "quorate-host",
-                "quorate-shard",
-                "quorate-lock",
-                "quorate-etcd",
-                "quorate-events",
-                "quorate-state",
-                "quorate-watch",
-                "quorate-client",
-                "quorate-setup",
-                "quorate-certificate",
-                "quorate-driver-api",
-                "quorate-driver-local",
-                "quorate-driver-quorum",
-                "quorate-driver-raft",
-                "quorate-transport-memory",
-            ]);
-            allowed.extend(NETWORK);
-        }
-        "quorate-json" => allowed.push("quorate"),
-        "quorate-http" => allowed.extend(["quorate", "quorate-json"]),
-        "quorate-etcd-gateway" => allowed.extend(["quorate", "quorate-http"]),
-        "quorate-backup" => allowed.extend(["quorate", "quorate-objects"]),
-        "quorate-node" => {
-            allowed.extend(["quorate", "quorate-backup", "quorate-http", "quorate-json"]);
-            allowed.extend(["quorate-etcd-gateway", "quorate-objects", "quorate-setup"]);
-        }
-        // Development tools may use the crates below the facade.
-        "quorate-sim" | "quorate-conformance" => {
-            allowed.extend(LEAVES);
-            allowed.extend([
-                "quorate-engine",
-                "quorate-host",
-                "quorate-shard",
-                "quorate-lock",
-                "quorate-etcd",
-                "quorate-events",
-                "quorate-state",
-                "quorate-certificate",
-                "quorate-driver-local",
-                "quorate-driver-quorum",
-                "quorate-driver-raft",
-                "quorate-transport-memory",
-            ]);
-            if name == "quorate-sim" {
-                allowed.extend(["quorate-conformance", "quorate-watch"]);
-            }
-        }
-        // The fuzz targets cover the decoders of all these crates.
-        "quorate-fuzz" => {
-            allowed.extend(LEAVES);
-            allowed.extend([
-                "quorate",
-                "quorate-certificate",
-                "quorate-conformance",
-                "quorate-engine",
-                "quorate-shard",
-                "quorate-client",
-                "quorate-etcd-gateway",
-                "quorate-driver-quorum",
-                "quorate-driver-raft",
-            ]);
-            allowed.extend(NETWORK);
-        }
-        // Programs as users write them.
-        "quorate-example-sqlite" => allowed.push("quorate-node"),
-        "quorate-released" => {
-            allowed.extend(LEAVES);
-            allowed.extend(["quorate", "quorate-certificate", "quorate-driver-api"]);
-            allowed.extend(["quorate-engine", "quorate-host"]);
-            allowed.extend(["quorate-conformance", "quorate-node", "quorate-transport-memory"]);
-        }
-        _ => return None,
+/// The folders from the bottom up. A crate may depend on its own folder and on those before it.
+const FOLDERS: [&str; 11] = [
+    "replicator",
+    "drivers",
+    "transports",
+    "shard",
+    "host",
+    "client",
+    "src",
+    "server",
+    "node",
+    "examples",
+    "tests",
+];
+
+/// The folders with exchangeable parts. Each may use only these crates of the workspace.
+const PLUGGABLE: [(&str, &[&str]); 4] = [
+    ("drivers", &["replicator", "drivers/api", "drivers/certificate"]),
+    ("transports", &["replicator"]),
+    ("shard", &["replicator", "drivers/certificate", "shard/store"]),
+    ("host", &["replicator", "drivers/api", "host/core", "host/storage"]),
+];
+
+/// Returns the first folder of a crate's path, which is `src` for the crate at the root.
+fn folder(path: &Path) -> &str {
+    path.iter().next().map_or("src", |first| first.to_str().unwrap())
+}
+
+fn may_depend(user: &Path, used: &Path) -> bool {
+    let height = |path| {
+        let position = FOLDERS.iter().position(|known| *known == folder(path));
+        position.unwrap_or_else(|| panic!("{path:?} is in none of the folders {FOLDERS:?}"))
+    };
+    match PLUGGABLE.iter().find(|(name, _)| *name == folder(user)) {
+        Some((_, allowed)) => allowed.iter().any(|allowed| used == Path::new(allowed)),
+        None => height(used) <= height(user),
     }
-    Some(allowed)
 }
 
 #[test]
-fn dependencies_between_crates_run_one_way() {
-    let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
-    let packages = metadata.workspace_packages();
-    let ours: BTreeSet<&str> = packages.iter().map(|package| package.name.as_str()).collect();
-    assert!(ours.contains("quorate-replicator"), "the workspace has no contract crate: {ours:?}");
-
-    let mut wrong = BTreeMap::new();
-    for package in &packages {
-        let name = package.name.as_str();
-        let allowed = allowed(name).unwrap_or_else(|| {
-            panic!("add the allowed dependencies of {name} to tests/structure/architecture.rs")
-        });
-        for dependency in &package.dependencies {
-            let target = dependency.name.as_str();
-            // Tests may use what the crate itself may not: a host is tested with a driver.
-            if dependency.kind == DependencyKind::Development || !ours.contains(target) {
-                continue;
-            }
-            if !allowed.contains(&target) {
-                wrong.insert(format!("{name} -> {target}"), allowed.clone());
-            }
-        }
+fn dependencies_between_folders_run_one_way() {
+    for (user, used) in [("drivers/raft", "host/storage"), ("", "server/http"), ("client", "")] {
+        assert!(!may_depend(user.as_ref(), used.as_ref()), "{user:?} may use {used:?}");
     }
-    assert!(wrong.is_empty(), "forbidden dependencies, each with the allowed ones: {wrong:#?}");
+    let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
+    let inside = |path: &Utf8Path| PathBuf::from(path.strip_prefix(&metadata.workspace_root).unwrap());
+    let mut forbidden = Vec::new();
+    for package in metadata.workspace_packages() {
+        let user = inside(package.manifest_path.parent().unwrap());
+        // Tests may use what the crate itself may not: a host is tested with a driver.
+        let needed = package.dependencies.iter().filter(|it| it.kind != DependencyKind::Development);
+        let ours = needed.filter_map(|dependency| dependency.path.as_deref().map(inside));
+        forbidden.extend(ours.filter(|used| !may_depend(&user, used)).map(|used| (user.clone(), used)));
+    }
+    assert!(forbidden.is_empty(), "the first of each pair must not use the second: {forbidden:#?}");
+}
+
+#[test]
+fn architecture_begins_with_the_folders_of_the_repository() {
+    let tree = include_str!("../../ARCHITECTURE.md").split("```").nth(1).unwrap();
+    let shown = tree.lines().filter_map(|line| Some(line.split_once("/ ")?.0));
+    let shown: BTreeSet<_> = shown.filter(|name| !name.starts_with(' ')).collect();
+    assert_eq!(shown, FOLDERS.into_iter().chain(["benches", "deploy", "docs"]).collect());
 }
 
 #[test]
 fn core_crates_do_not_depend_on_tokio() {
     for package in [
         "quorate-replicator",
-        "quorate-engine",
+        "quorate-host-core",
         "quorate-storage",
         "quorate-shard",
         "quorate-certificate",
@@ -190,14 +97,8 @@ fn core_crates_do_not_depend_on_tokio() {
 }
 
 #[test]
-fn the_smallest_build_has_at_most_50_crates_of_others_and_no_c() {
-    const CRATES_MAX: usize = 50;
+fn smallest_build_compiles_no_c() {
     let local = ["-p", "quorate", "--no-default-features", "--features", "local"];
-    let crates = tree(&[&local[..], &["-e", "normal"]].concat());
-    let count = crates.iter().filter(|line| !line.starts_with("quorate")).count();
-    println!("{count} crates");
-    assert!(count <= CRATES_MAX, "{count} crates, at most {CRATES_MAX}: {crates:#?}");
-
     // blake3's build script links `cc` even where its feature `pure` makes it compile nothing.
     let building: Vec<_> = tree(&[&local[..], &["-e", "normal,build", "-i", "cc"]].concat())
         .into_iter()

@@ -1,5 +1,5 @@
 //! The cluster directory, as the commands keep it. They add these files to those of
-//! [`quorate_setup`]:
+//! [`quorate::setup`]:
 //!
 //! ```text
 //! DIR/node/               node.toml, secret.key: for all nodes, if they share a secret

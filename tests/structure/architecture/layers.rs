@@ -1,4 +1,4 @@
-//! The folders of `shard/` are layers, and none uses an item that a higher one defines.
+//! The folders of `shard/store/` are layers, and none uses an item that a higher one defines.
 
 use super::modules::Crate;
 use crate::root;

@@ -1,8 +1,8 @@
 //! What a network protocol provides: authenticated connections that carry streams of bytes.
 //!
 //! The model is QUIC's. Each stream has flow control of its own, so an unread stream blocks no
-//! other. Only `quorate-transport-quic` and `quorate-transport-tcp` implement these traits, which
-//! may change in any version. Another transport implements `Transport` instead.
+//! other. Only QUIC and TCP implement these traits, which may change in any version. Another
+//! transport implements `Transport` instead.
 
 use std::fmt::Debug;
 use std::future::poll_fn;

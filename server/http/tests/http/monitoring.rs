@@ -33,7 +33,7 @@ pub(crate) async fn value(served: &Served, series: &str) -> Option<f64> {
 }
 
 fn read(file: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)).unwrap()
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file)).unwrap()
 }
 
 /// Returns the metric names in a file of the repository. A histogram's series count as its name.
