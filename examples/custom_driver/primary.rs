@@ -15,14 +15,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_driver_api::{
-    Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Founding, Inherited, Input,
-    Message, Now, Opening, Outgoing, Output, Placed, ReadAnswer, ReadId, TimerId,
+    Body, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Entry, Founding, Index,
+    Inherited, Input, Message, Now, Opening, Outgoing, Output, Placed, ReadAnswer, ReadId, Record,
+    Recovered, Seq, Tag, TimerId,
 };
 use quorate_replicator::limits::BATCH_BYTES_MAX;
 use quorate_replicator::{
     AdminError, Capabilities, Capability, NodeId, PeerStatus, Role, Tolerance,
 };
-use quorate_driver_api::{Body, Entry, Index, Record, Recovered, Seq, Tag};
 
 const TICK: TimerId = TimerId(0);
 const TICK_INTERVAL: Duration = Duration::from_millis(100);

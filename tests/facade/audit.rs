@@ -19,12 +19,12 @@ use quorate_storage::{
     Body, DataDir, DataMode, Entry, Identity, LogConfig, RealDisk, Record, Recovered, Tag,
 };
 
-struct Cluster {
+struct Signers {
     genesis: Genesis,
     keys: Vec<SigningKey>,
 }
 
-impl Cluster {
+impl Signers {
     fn new() -> Self {
         let keys: Vec<_> = (0..4).map(|_| SigningKey::generate(Scheme::Ed25519).unwrap()).collect();
         let validators = (1..).zip(&keys).map(|(node, key)| Validator {
@@ -101,7 +101,7 @@ fn options() -> AuditOptions {
 
 #[test]
 fn intact_log_and_its_export_pass_the_audit() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Signers::new(), tempfile::tempdir().unwrap());
     write(dir.path(), "quorum", cluster.records(5));
     let mut file = Vec::new();
     let audited = stored(dir.path(), &cluster.genesis, &options(), Some(&mut file)).unwrap();
@@ -124,7 +124,7 @@ fn intact_log_and_its_export_pass_the_audit() {
 
 #[test]
 fn a_log_that_was_changed_is_refused() {
-    let cluster = Cluster::new();
+    let cluster = Signers::new();
     let audit = |records: Vec<Record>| {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), "quorum", records);
@@ -155,7 +155,7 @@ fn a_log_that_was_changed_is_refused() {
         _ => {}
     });
     assert!(matches!(error, StoredAuditError::Differs { height: 2, .. }), "{error}");
-    let other = Cluster::new();
+    let other = Signers::new();
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), "quorum", other.records(3));
     let error = stored(dir.path(), &cluster.genesis, &options(), None).unwrap_err();
@@ -164,7 +164,7 @@ fn a_log_that_was_changed_is_refused() {
 
 #[test]
 fn unusable_directory_is_not_a_verification_failure() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Signers::new(), tempfile::tempdir().unwrap());
     let audit = |path: &Path, options: &AuditOptions| {
         let error = stored(path, &cluster.genesis, options, None).unwrap_err();
         assert!(!error.is_refusal());
@@ -184,7 +184,7 @@ fn unusable_directory_is_not_a_verification_failure() {
 }
 
 /// Returns the state of a node that decides a height while a peer prevotes for two values.
-fn state_with_equivocation_evidence(cluster: &Cluster) -> Bytes {
+fn state_with_equivocation_evidence(cluster: &Signers) -> Bytes {
     let chain = cluster.genesis.chain(1);
     let setup = |(node, key): (u64, &SigningKey)| {
         let key = SigningKey::from_bytes(&key.to_bytes()).unwrap();
@@ -246,7 +246,7 @@ fn state_with_equivocation_evidence(cluster: &Cluster) -> Bytes {
 
 #[test]
 fn evidence_is_reported_exported_and_verified() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Signers::new(), tempfile::tempdir().unwrap());
     let mut records = cluster.records(3);
     records.push(Record::State(state_with_equivocation_evidence(&cluster)));
     write(dir.path(), "quorum", records);

@@ -22,8 +22,14 @@ use quorate::{
 };
 
 /// The sources whose public errors all reach the user.
-const EXPORTED: [&str; 6] =
-    ["src", "replicator/src", "shard/store/src", "shard/services/src", "client/src", "server/backup/src"];
+const EXPORTED: [&str; 6] = [
+    "src",
+    "replicator/src",
+    "shard/store/src",
+    "shard/services/src",
+    "client/src",
+    "server/backup/src",
+];
 
 /// The sources of which the facade exports only the items that it names.
 const PARTLY_EXPORTED: [&str; 3] =

@@ -59,14 +59,17 @@ fn dependencies_between_folders_run_one_way() {
         assert!(!may_depend(user.as_ref(), used.as_ref()), "{user:?} may use {used:?}");
     }
     let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
-    let inside = |path: &Utf8Path| PathBuf::from(path.strip_prefix(&metadata.workspace_root).unwrap());
+    let inside =
+        |path: &Utf8Path| PathBuf::from(path.strip_prefix(&metadata.workspace_root).unwrap());
     let mut forbidden = Vec::new();
     for package in metadata.workspace_packages() {
         let user = inside(package.manifest_path.parent().unwrap());
         // Tests may use what the crate itself may not: a host is tested with a driver.
-        let needed = package.dependencies.iter().filter(|it| it.kind != DependencyKind::Development);
+        let needed =
+            package.dependencies.iter().filter(|it| it.kind != DependencyKind::Development);
         let ours = needed.filter_map(|dependency| dependency.path.as_deref().map(inside));
-        forbidden.extend(ours.filter(|used| !may_depend(&user, used)).map(|used| (user.clone(), used)));
+        forbidden
+            .extend(ours.filter(|used| !may_depend(&user, used)).map(|used| (user.clone(), used)));
     }
     assert!(forbidden.is_empty(), "the first of each pair must not use the second: {forbidden:#?}");
 }

@@ -30,25 +30,14 @@
 //! # Example
 //!
 //! ```
-//! use std::sync::Arc;
-//!
-//! use quorate_driver_local::{Local, LocalConfig};
-//! use quorate_services::events::{Append, Appended, EventStore, Events, HistoryItem, Place, Streams};
-//! use quorate_host::{HostConfig, Hosted};
-//! use quorate_replicator::{
-//!     Driver as _, Durability, Env, MonotonicClock, NodeId, Session, ShardKey,
-//! };
-//! use quorate_shard::kv::ReadOptions;
-//! use quorate_shard::{Kv, Shards};
+//! use quorate::events::{Append, Appended, HistoryItem, Place, Streams};
+//! use quorate::kv::ReadOptions;
+//! use quorate::{Config, Node, ShardKey};
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let (machine, shards) = Shards::builder().extension(Events).build();
-//! let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-//! env.durability = Durability::Memory;
-//! let local = Hosted::new(Local, HostConfig::default());
-//! let node = local.open(LocalConfig::default(), env, Box::new(machine)).await?;
-//! let store = EventStore::new(Kv::new(Arc::new(Session::new(node)?), &shards));
+//! let node = Node::open(Config::in_memory()).await?;
+//! let store = node.event_store();
 //!
 //! // Withdraw only if the balance suffices, even with concurrent writers.
 //! let bank = ShardKey::new("acme", "bank")?;

@@ -47,21 +47,11 @@
 //!
 //! ```
 //! # tokio::runtime::Runtime::new()?.block_on(async {
-//! use std::sync::Arc;
+//! use quorate::lock::LockOptions;
+//! use quorate::{Config, Node, ShardKey};
 //!
-//! use quorate_driver_local::{Local, LocalConfig};
-//! use quorate_host::{HostConfig, Hosted};
-//! use quorate_services::lock::{LockExtension, LockOptions, Locks};
-//! use quorate_replicator::*;
-//! use quorate_shard::{Kv, Shards};
-//!
-//! let (machine, shards) = Shards::builder().extension(LockExtension).build();
-//! let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-//! env.durability = Durability::Memory;
-//! let driver = Hosted::new(Local, HostConfig::default());
-//! let node = driver.open(LocalConfig::default(), env, Box::new(machine)).await?;
-//! let locks = Locks::new(Kv::new(Arc::new(Session::new(node)?), &shards))?;
-//!
+//! let node = Node::open(Config::in_memory()).await?;
+//! let locks = node.locks();
 //! let jobs = ShardKey::new("acme", "jobs")?;
 //! let guard = locks.acquire(&jobs, "nightly report", LockOptions::default()).await?;
 //! tokio::select! {

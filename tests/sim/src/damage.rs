@@ -40,8 +40,8 @@ pub fn run_damage(
     in_paused_time(async {
         let mut cluster =
             Cluster::draw_among(driver, &[1, 2, 3, 3, 4, 4, 5], &[1, 1, 2, 3], seed, trace);
-        cluster.host.scrub_interval = Duration::from_secs(5);
-        cluster.host.log.segment_bytes >>= cluster.rng.u32(..3);
+        cluster.hosts.config.scrub_interval = Duration::from_secs(5);
+        cluster.hosts.config.log.segment_bytes >>= cluster.rng.u32(..3);
         let outcome = episodes(&mut cluster).await;
         cluster.end(outcome).await
     })
@@ -93,7 +93,7 @@ async fn covered_log_everywhere(cluster: &mut Cluster<'_>) -> Checked {
     cluster.record("covered log on all nodes");
     cluster.run_for(1000).await?;
     let mut places = Vec::new();
-    for (id, disk) in &cluster.disks {
+    for (id, disk) in &cluster.hosts.disks {
         let (path, bytes) = disk
             .files()
             .into_iter()
@@ -116,8 +116,8 @@ async fn covered_log_everywhere(cluster: &mut Cluster<'_>) -> Checked {
     for (id, path, at) in places {
         cluster.crash(id).await;
         cluster.damaged.insert(id);
-        if cluster.disks[&id].files().contains_key(&path) {
-            cluster.disks[&id].flip_bits(&path, at, 1);
+        if cluster.hosts.disks[&id].files().contains_key(&path) {
+            cluster.hosts.disks[&id].flip_bits(&path, at, 1);
         }
     }
     for id in cluster.ids.clone() {
@@ -135,14 +135,14 @@ async fn interrupt_starts(cluster: &mut Cluster<'_>, id: NodeId) {
             Ok(()) => cluster.crash(id).await,
             Err(_) => {
                 cluster.record("power cuts during starts");
-                cluster.disks[&id].reboot(Keep::Random);
+                cluster.hosts.disks[&id].reboot(Keep::Random);
             }
         }
     }
 }
 
 fn schedule_cut(cluster: &mut Cluster<'_>, id: NodeId) {
-    let disk = &cluster.disks[&id];
+    let disk = &cluster.hosts.disks[&id];
     disk.cut_at(disk.ops() + cluster.rng.u64(..200));
 }
 
@@ -159,7 +159,7 @@ struct Episode<'a, 'b> {
 
 impl Episode<'_, '_> {
     fn disk(&self) -> SimDisk {
-        self.cluster.disks[&self.victim].clone()
+        self.cluster.hosts.disks[&self.victim].clone()
     }
 
     async fn while_running(&mut self) -> Checked<bool> {
@@ -169,7 +169,7 @@ impl Episode<'_, '_> {
         let scrubs = metrics(self.cluster).scrubs + 2;
         self.injury.inflict(&self.disk());
         // A validator drops its last entry only after the next write.
-        self.cluster.is_idle &= self.cluster.driver != Driver::Quorum
+        self.cluster.is_idle &= self.cluster.hosts.driver != Driver::Quorum
             || !matches!(target, Target::Log | Target::LogEnd);
         let is_interrupted = self.cluster.rng.u8(..3) == 0;
         let is_done = |it: DamageMetrics| match it.is_unmended {
@@ -271,10 +271,10 @@ impl Episode<'_, '_> {
         }
         self.cluster.record("nodes that join again");
         self.cluster.volumes.remove(&id);
-        if self.cluster.driver == Driver::Quorum {
+        if self.cluster.hosts.driver == Driver::Quorum {
             return self.cluster.start(id, Program::Usual).await.map(|()| true);
         }
-        self.cluster.disks.insert(self.successor, self.disk());
+        self.cluster.hosts.disks.insert(self.successor, self.disk());
         self.cluster.ids.retain(|it| *it != id);
         self.victim = self.successor;
         healing::admit(self.cluster, self.victim, Some(id)).await.map(|()| true)
@@ -282,16 +282,16 @@ impl Episode<'_, '_> {
 
     /// Returns `None` if the victim still waits for its peers.
     async fn set_aside(&self, within: Duration) -> Option<Result<(), OpenError>> {
-        let damaged = match DamagedNode::find(Arc::new(self.disk()), &self.cluster.host) {
+        let damaged = match DamagedNode::find(Arc::new(self.disk()), &self.cluster.hosts.config) {
             Ok(Some(damaged)) => damaged,
             found => return Some(found.map(drop)),
         };
-        let tolerance = if self.cluster.driver == Driver::Quorum {
+        let tolerance = if self.cluster.hosts.driver == Driver::Quorum {
             Tolerance::Lies
         } else {
             Tolerance::Crashes
         };
-        let transport = self.cluster.hub.connect(self.victim);
+        let transport = self.cluster.hosts.hub.connect(self.victim);
         let outcome = timeout(within, damaged.set_aside(&*transport, tolerance, None)).await;
         transport.close().await;
         outcome.ok()

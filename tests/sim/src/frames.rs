@@ -130,7 +130,7 @@ impl Run<'_> {
     fn next_proposal(&mut self) -> Proposal {
         self.last_number += 1;
         // All frames of a call may share a batch, which must fit in half a segment.
-        let largest = self.nodes.host.log.segment_bytes as usize / 20;
+        let largest = self.nodes.hosts.config.log.segment_bytes as usize / 20;
         let size_max = [100, 3000, largest][self.rng.usize(..3)];
         let namespace =
             ShardKey::new("acme", &self.rng.u8(..self.namespaces).to_string()).expect("valid");
@@ -302,7 +302,7 @@ impl Run<'_> {
     }
 
     async fn grow(&mut self) -> Checked {
-        if self.nodes.driver != Driver::Raft || self.nodes.members.len() > 3 {
+        if self.nodes.hosts.driver != Driver::Raft || self.nodes.members.len() > 3 {
             return Ok(());
         }
         self.record("new nodes");
@@ -328,7 +328,7 @@ impl Run<'_> {
     /// Switches the driver of a single node whose handler lags.
     async fn switch(&mut self) -> Checked {
         let to = self.any_driver();
-        if self.nodes.members.len() > 1 || to == self.nodes.driver {
+        if self.nodes.members.len() > 1 || to == self.nodes.hosts.driver {
             return Ok(());
         }
         self.record("driver switches");
@@ -365,7 +365,7 @@ impl Run<'_> {
         self.record("recoveries");
         self.compare_views().await?;
         let (first, other) = (self.nodes.replicator(FIRST), self.nodes.members[1]);
-        for group in (0..self.nodes.host.groups).map(GroupId::new) {
+        for group in (0..self.nodes.hosts.config.groups).map(GroupId::new) {
             // Only a leader stores entries by itself. If the transfer fails, the case is easier.
             let _ = first.admin().transfer(group, FIRST, Duration::from_secs(2)).await;
         }
@@ -400,13 +400,13 @@ impl Run<'_> {
     /// Begins below protocol version 7, as a cluster of an earlier release, and upgrades each node.
     async fn rise_to_keeping(&mut self) -> Checked {
         self.record("upgrades");
-        let usual = self.nodes.host.clone();
-        self.nodes.host.protocol_max = ProtocolVersion::V6;
-        self.nodes.host.retain.bytes = u64::MAX;
+        let usual = self.nodes.hosts.config.clone();
+        self.nodes.hosts.config.protocol_max = ProtocolVersion::V6;
+        self.nodes.hosts.config.retain.bytes = u64::MAX;
         self.start_all().await?;
         self.load().await?;
         self.compare_views().await?;
-        self.nodes.host.protocol_max = usual.protocol_max;
+        self.nodes.hosts.config.protocol_max = usual.protocol_max;
         for id in self.nodes.members.clone() {
             self.start(id).await?;
             self.load().await?;
@@ -415,13 +415,13 @@ impl Run<'_> {
         self.compare_views().await?;
         self.release().await?;
         self.compare_checkpoints().await?;
-        self.nodes.host = usual;
+        self.nodes.hosts.config = usual;
         self.start_all().await
     }
 
     async fn fill_volume(&mut self) -> Checked {
         self.record("small volumes");
-        self.nodes.host.log.segment_bytes = VOLUME_BYTES / 32;
+        self.nodes.hosts.config.log.segment_bytes = VOLUME_BYTES / 32;
         self.nodes.set_volumes(VOLUME_BYTES);
         self.start_all().await?;
         self.until_writable().await?;

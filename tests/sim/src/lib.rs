@@ -65,6 +65,8 @@ mod flag;
 mod follower;
 #[cfg(feature = "cli")]
 mod frames;
+#[cfg(feature = "cli")]
+mod hosts;
 mod lies;
 #[cfg(feature = "cli")]
 mod links;

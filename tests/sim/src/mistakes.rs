@@ -29,7 +29,7 @@ pub fn run_mistakes(
     in_paused_time(async {
         let mut cluster = Cluster::draw(driver, &[1, 1, 2, 3], seed, trace);
         // Each start follows a power cut, after which a single node would refuse another program.
-        cluster.host.consent = "replay".into();
+        cluster.hosts.config.consent = "replay".into();
         let outcome = episodes(&mut cluster).await;
         cluster.end(outcome).await
     })
@@ -43,7 +43,7 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
         let ms = cluster.rng.u64(..1500);
         cluster.run_for(ms).await?;
         cluster.check_ledgers().await?;
-        match cluster.rng.u8(..if cluster.driver == Driver::Local { 3 } else { 7 }) {
+        match cluster.rng.u8(..if cluster.hosts.driver == Driver::Local { 3 } else { 7 }) {
             0 => panic(cluster, Command::Panic).await,
             // A database has no deadlines.
             1 if cluster.has_databases => panic(cluster, Command::Panic).await,
@@ -64,7 +64,7 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
             3 => {
                 // A machine may be lost only once the repaired ones have their state again.
                 cluster.check_ledgers().await?;
-                match cluster.driver {
+                match cluster.hosts.driver {
                     Driver::Local => {}
                     Driver::Raft => healing::join(cluster, spare).await?,
                     Driver::Quorum => approvals::add_validator(cluster, spare).await?,
@@ -127,7 +127,7 @@ async fn panic(cluster: &mut Cluster<'_>, command: Command) -> Checked {
         skips_nothing(cluster, "while a member was down").await?;
         cluster.start(absent, Program::Usual).await?;
     }
-    if cluster.driver == Driver::Quorum {
+    if cluster.hosts.driver == Driver::Quorum {
         cluster.until("a late node never halts", all_halt).await?;
         claim_completion(cluster, first);
         skips_nothing(cluster, "on the word of one validator").await?;
@@ -152,7 +152,7 @@ fn claim_completion(cluster: &mut Cluster<'_>, liar: NodeId) {
     if let Some(panic) = cluster.note(liar).panic.filter(|_| cluster.ids.len() > 3) {
         cluster.record("false claims of a completion");
         let lie = lies::standing(panic.skip, "Completed").encode(cluster.group);
-        cluster.running[&liar].transport.broadcast(Channel::Control, &lie);
+        cluster.hosts.transport(liar).broadcast(Channel::Control, &lie);
     }
 }
 
@@ -221,7 +221,7 @@ async fn repair(cluster: &mut Cluster<'_>, id: NodeId) -> Checked {
 async fn odd_reply(cluster: &mut Cluster<'_>) -> Checked {
     cluster.record("odd replies");
     let odd = start_odd(cluster, Program::OddReply).await?;
-    if cluster.driver == Driver::Raft && (cluster.ids.len() == 2 || cluster.rng.bool()) {
+    if cluster.hosts.driver == Driver::Raft && (cluster.ids.len() == 2 || cluster.rng.bool()) {
         return tie(cluster, odd).await;
     }
     trigger(cluster);
@@ -336,7 +336,7 @@ async fn odd_value(cluster: &mut Cluster<'_>) -> Checked {
     let name = if cluster.has_databases { "the database" } else { "acme/books" };
     let is_named = |it: &Cluster<'_>| it.status(odd).difference.is_some_and(|it| it.contains(name));
     compare_until(cluster, "the value is never named", is_named).await?;
-    if cluster.driver == Driver::Raft && cluster.ids.len() > 2 {
+    if cluster.hosts.driver == Driver::Raft && cluster.ids.len() > 2 {
         compare_until(cluster, "the odd node never stops", |it| it.has_stopped(odd)).await?;
         cluster.start(odd, Program::Usual).await?;
         cluster.run_for(1).await?;

@@ -123,10 +123,16 @@ pub fn run_pairs(
         let room = if has(Trouble::ShortOfSpace) { ROOMY_FACTOR } else { 1 };
         let usual_bytes = small_bytes.max(volume_bytes(&cluster, 5, room * state_bytes));
         if has(Trouble::Snapshot) {
-            cluster.host.snapshots.bytes_per_second = Some(state_bytes / 5);
+            cluster.hosts.config.snapshots.bytes_per_second = Some(state_bytes / 5);
         }
         for id in &cluster.ids {
-            cluster.disks.entry(*id).insert_entry(SimDisk::new(seed)).get().set_volume(usual_bytes);
+            cluster
+                .hosts
+                .disks
+                .entry(*id)
+                .insert_entry(SimDisk::new(seed))
+                .get()
+                .set_volume(usual_bytes);
         }
         let writer = Writer::new(&mut cluster, &[20_000, 24_000]);
         let (troubles, backups) = Default::default();
@@ -153,7 +159,7 @@ impl Run<'_, '_> {
             Drawn { node, trouble, name, service }
         });
         for Drawn { node, .. } in drawn.iter().filter(|it| it.trouble == Trouble::ShortOfSpace) {
-            cluster.disks[node].set_volume(self.small_bytes);
+            cluster.hosts.disks[node].set_volume(self.small_bytes);
         }
         self.writer.load(state_bytes).await?;
         self.fitting_keys = self.writer.keys();
@@ -191,13 +197,13 @@ impl Run<'_, '_> {
         }
         cluster.record(drawn.name);
         cluster.log(&format!("that is {id}, and {:?} leads", cluster.status(id).leader));
-        let (disk, rng) = (cluster.disks[&id].clone(), &mut cluster.rng);
+        let (disk, rng) = (cluster.hosts.disks[&id].clone(), &mut cluster.rng);
         let is_hung = |it: &Drawn| it.node == id && it.service >= Service::Filling;
         match drawn.trouble {
             Trouble::SlowLog | Trouble::SlowCheckpoint if self.troubles.iter().any(is_hung) => {}
             Trouble::Dead => cluster.crash(id).await,
             Trouble::Paused => {
-                cluster.hub.disconnect(id);
+                cluster.hosts.hub.disconnect(id);
                 disk.set_flush_time(HANGING);
             }
             Trouble::SlowLog => disk.set_flush_time(Duration::from_millis(rng.u64(1100..2500))),
@@ -337,13 +343,14 @@ impl Run<'_, '_> {
     /// Enlarges the volumes that have no room for a snapshot, and returns whether there are any.
     async fn enlarge(&mut self) -> Checked<bool> {
         let cluster = &mut *self.writer.cluster;
-        let is_exhausted = |id: &NodeId| cluster.disks[id].free_bytes() < Some(2 * SEGMENT_BYTES);
+        let is_exhausted =
+            |id: &NodeId| cluster.hosts.disks[id].free_bytes() < Some(2 * SEGMENT_BYTES);
         let is_unready = |id: &NodeId| cluster.running[id].backend.health() != Health::Ready;
         let ids =
             Vec::from_iter(cluster.ids.iter().copied().filter(is_unready).filter(is_exhausted));
         for id in &ids {
             cluster.record("volumes that deletes do not free");
-            cluster.disks[id].set_volume(2 * self.usual_bytes);
+            cluster.hosts.disks[id].set_volume(2 * self.usual_bytes);
             // A group with types stops if it cannot store its note.
             if cluster.running[id].backend.admin().metrics().groups.iter().any(|it| it.is_faulted) {
                 cluster.start(*id, Program::Usual).await?;
@@ -353,16 +360,16 @@ impl Run<'_, '_> {
     }
 
     async fn recover(&mut self) -> Checked {
-        let may_lack_room =
-            self.writer.cluster.host.groups > 1 || self.quorum_service() == Service::Filling;
+        let may_lack_room = self.writer.cluster.hosts.config.groups > 1
+            || self.quorum_service() == Service::Filling;
         self.backups.clear();
         self.troubles.retain(|it| it.trouble == Trouble::ShortOfSpace);
         let cluster = &mut *self.writer.cluster;
         cluster.log("the troubles end");
-        cluster.hub.heal();
+        cluster.hosts.hub.heal();
         for id in cluster.ids.clone() {
-            cluster.disks[&id].set_flush_time(FAST);
-            cluster.disks[&id].set_checkpoint_time(None);
+            cluster.hosts.disks[&id].set_flush_time(FAST);
+            cluster.hosts.disks[&id].set_checkpoint_time(None);
             if !cluster.running.contains_key(&id) {
                 cluster.start(id, Program::Usual).await?;
             }
@@ -374,7 +381,9 @@ impl Run<'_, '_> {
         }
         let mut is_ready = self.writer.cluster.until_ready().await;
         // A slow snapshot of the state before the deletes may have to end first.
-        if is_ready.is_err() && self.writer.cluster.host.snapshots.bytes_per_second.is_some() {
+        if is_ready.is_err()
+            && self.writer.cluster.hosts.config.snapshots.bytes_per_second.is_some()
+        {
             is_ready = self.writer.cluster.until_ready().await;
         }
         if is_ready.is_err() && may_lack_room && self.enlarge().await? {

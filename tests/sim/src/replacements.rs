@@ -27,7 +27,7 @@ pub fn run_replacements(seed: u64, trace: &mut dyn FnMut(&str)) -> Result<Covera
 async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
     if cluster.rng.bool() {
         let slow = LinkFaults::none().delay(Duration::from_millis(20)..=Duration::from_millis(30));
-        cluster.hub.set_faults(&slow).expect("the faults are valid");
+        cluster.hosts.hub.set_faults(&slow).expect("the faults are valid");
     }
     cluster.start_all(Program::Usual).await?;
     for new in SPARES {

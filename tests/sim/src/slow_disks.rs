@@ -58,7 +58,7 @@ pub fn run_slow_disks(
         let is_lossy = cluster.rng.u8(..3) == 0;
         let faults = LinkFaults::none().delay(FAST..=5 * FAST);
         let faults = faults.loss(if is_lossy { 0.02 } else { 0.0 });
-        cluster.hub.set_faults(&faults).expect("the faults are valid");
+        cluster.hosts.hub.set_faults(&faults).expect("the faults are valid");
         let outcome = episodes(&mut cluster, is_lossy).await;
         cluster.end(outcome).await
     })
@@ -78,7 +78,7 @@ async fn episodes(cluster: &mut Cluster<'_>, is_lossy: bool) -> Checked {
         }
         let times = draw_times(cluster);
         cluster.log(&format!("flushes take {times:?}"));
-        times.iter().for_each(|(id, time)| cluster.disks[id].set_flush_time(*time));
+        times.iter().for_each(|(id, time)| cluster.hosts.disks[id].set_flush_time(*time));
         let longest = times.values().copied().fold(FAST, Duration::max).min(REMEMBERED_MAX);
         let before = std::mem::replace(&mut slowest, longest);
         adapt(cluster, times, before, is_lossy).await?;
@@ -89,7 +89,7 @@ async fn episodes(cluster: &mut Cluster<'_>, is_lossy: bool) -> Checked {
 
 /// Makes all disks fast, and waits until all nodes have their sessions and have seen that.
 async fn recover(cluster: &mut Cluster<'_>) -> Checked {
-    cluster.disks.values().for_each(|disk| disk.set_flush_time(FAST));
+    cluster.hosts.disks.values().for_each(|disk| disk.set_flush_time(FAST));
     for id in cluster.ids.clone() {
         if !cluster.running.contains_key(&id) {
             cluster.start(id, Program::Usual).await?;
@@ -175,8 +175,8 @@ async fn adapt(
 
     // A proposer stays while its disk is below the stall timeout, or not much slower than others.
     let is_even = times.values().all(|time| *time <= pace);
-    let flush = if is_even { pace } else { (2 * pace).max(cluster.host.log.stall_timeout) };
-    let flushes = match (cluster.driver, cluster.host.groups) {
+    let flush = if is_even { pace } else { (2 * pace).max(cluster.hosts.config.log.stall_timeout) };
+    let flushes = match (cluster.hosts.driver, cluster.hosts.config.groups) {
         (Driver::Raft, _) if is_lossy => 8,
         (Driver::Raft, _) => 4,
         // A lost proposal costs a round.
@@ -189,7 +189,7 @@ async fn adapt(
     let took = write_for(cluster, &fastest, 30 * pace + OVERHEAD, pace, within).await?;
     cluster.log(&format!("then up to {took:?}"));
     // Just below the stall timeout, the write that first exceeds it can come at any time.
-    let timeout = cluster.host.log.stall_timeout;
+    let timeout = cluster.hosts.config.log.stall_timeout;
     let may_stall = !is_even && times.values().any(|it| (timeout / 2..timeout).contains(it));
     let elections_max = if may_stall || feels_each_loss { elections_max } else { 0 };
     check_elections(cluster, &before, elections_max, "an adapted cluster")?;
@@ -233,7 +233,7 @@ fn terms(cluster: &Cluster<'_>) -> Vec<u64> {
         let nodes = cluster.running.values();
         nodes.map(|it| it.backend.status().groups[group].term).max().unwrap_or(0)
     };
-    let groups = if cluster.driver == Driver::Raft { cluster.host.groups } else { 0 };
+    let groups = if cluster.hosts.driver == Driver::Raft { cluster.hosts.config.groups } else { 0 };
     (0..groups as usize).map(term).collect()
 }
 

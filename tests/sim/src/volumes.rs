@@ -18,6 +18,7 @@ use quorate_storage::{Disk as _, OpenMode, SimDisk};
 
 use self::writer::Writer;
 use crate::coverage::Coverage;
+use crate::hosts::Hosts;
 use crate::lockstep::in_paused_time;
 use crate::simulation::Driver;
 use crate::violation::{Checked, Violation, violation};
@@ -119,7 +120,7 @@ fn run(
         let state_bytes = cluster.rng.u64(48 << 10..192 << 10);
         let volume = configure(&mut cluster, case, state_bytes);
         for id in &cluster.ids {
-            let disk = cluster.disks.entry(*id).insert_entry(SimDisk::new(seed));
+            let disk = cluster.hosts.disks.entry(*id).insert_entry(SimDisk::new(seed));
             match is_size_known {
                 true => disk.get().set_volume(volume),
                 false => disk.get().set_capacity(Some(u64::MAX / 2)),
@@ -127,7 +128,7 @@ fn run(
         }
         if case == Case::GrowingState && cluster.ids.len() > 1 && seed / 8 % 2 == 1 {
             cluster.record("single volumes that are enlarged");
-            cluster.disks[&cluster.ids[0]].set_volume(1 << 30);
+            cluster.hosts.disks[&cluster.ids[0]].set_volume(1 << 30);
         }
         cluster.record(case.name());
         cluster.log(&format!("the state has {state_bytes} bytes, and each volume {volume}"));
@@ -144,10 +145,10 @@ fn run(
 pub(crate) fn scale_down(cluster: &mut Cluster<'_>, segment_bytes: u64) {
     (cluster.has_databases, cluster.is_idle) = (false, true);
     let divisor = ((16 << 20) / segment_bytes) as usize;
-    cluster.raft.append_bytes_max /= divisor;
-    cluster.raft.inflight_bytes /= divisor;
+    cluster.hosts.raft.append_bytes_max /= divisor;
+    cluster.hosts.raft.inflight_bytes /= divisor;
     cluster.limits.changes_bytes_max /= divisor as u64;
-    let Cluster { host, rng, ids, .. } = cluster;
+    let Cluster { hosts: Hosts { config: host, .. }, rng, ids, .. } = cluster;
     // The largest batch is no setting. What all nodes have in flight must fit into one record,
     // which has half a segment, less its headers.
     host.bytes_in_flight_max = (segment_bytes as usize / 2 - (3 << 10)) / ids.len();
@@ -162,8 +163,8 @@ pub(crate) fn scale_down(cluster: &mut Cluster<'_>, segment_bytes: u64) {
 
 /// Returns the size of a volume by the manual's rule, with `factor` times the state.
 pub(crate) fn volume_bytes(cluster: &Cluster<'_>, factor: u64, state_bytes: u64) -> u64 {
-    let base = 25 * cluster.host.log.segment_bytes / 2;
-    base + u64::from(cluster.host.groups) * GROUP_BYTES + factor * state_bytes
+    let base = 25 * cluster.hosts.config.log.segment_bytes / 2;
+    base + u64::from(cluster.hosts.config.groups) * GROUP_BYTES + factor * state_bytes
 }
 
 /// Returns the size of each volume.
@@ -172,7 +173,7 @@ fn configure(cluster: &mut Cluster<'_>, case: Case, state_bytes: u64) -> u64 {
     // The rule of earlier releases allowed five times the state.
     let factor = if cluster.rng.bool() { 8 } else { 5 };
     let mut volume = volume_bytes(cluster, factor, state_bytes);
-    let Cluster { host, rng, .. } = cluster;
+    let Cluster { hosts: Hosts { config: host, .. }, rng, .. } = cluster;
     match case {
         Case::StuckPeer | Case::SlowPeer | Case::StuckBackup if rng.bool() => {
             host.trim_on_low_space = false;
@@ -211,7 +212,7 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
             writer.cluster.crash(peer).await;
             writer.overwrite(volume).await?;
             if case == Case::StuckPeer {
-                fill(&writer.cluster.disks[&peer], SEGMENT_BYTES);
+                fill(&writer.cluster.hosts.disks[&peer], SEGMENT_BYTES);
                 disturbed.push(peer);
             }
             writer.cluster.start(peer, Program::Usual).await?;
@@ -238,21 +239,21 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
             if nodes.flat_map(|it| it.backend.status().groups).any(|it| it.log_first > 1) {
                 return violation("a node has trimmed the log that it must retain".to_owned());
             }
-            writer.cluster.host.trim_on_low_space = true;
+            writer.cluster.hosts.config.trim_on_low_space = true;
             writer.cluster.start_all(Program::Usual).await?;
         }
         Case::LeastLog => {
             disturbed.clone_from(&writer.cluster.ids);
-            disturbed.iter().for_each(|id| fill(&writer.cluster.disks[id], 0));
+            disturbed.iter().for_each(|id| fill(&writer.cluster.hosts.disks[id], 0));
             writer.cluster.run_for(2000).await?;
             writer.delete(20).await?;
-            if !writer.try_to_overwrite(2 * writer.cluster.host.log.segment_bytes).await {
+            if !writer.try_to_overwrite(2 * writer.cluster.hosts.config.log.segment_bytes).await {
                 return violation(format!("deletes free no space{}", writer.disks()));
             }
         }
         Case::OtherProgram => {
             disturbed.clone_from(&writer.cluster.ids);
-            disturbed.iter().for_each(|id| fill(&writer.cluster.disks[id], 0));
+            disturbed.iter().for_each(|id| fill(&writer.cluster.hosts.disks[id], 0));
             writer.try_to_overwrite(volume).await;
         }
     }
@@ -262,7 +263,7 @@ async fn episode(writer: &mut Writer<'_, '_>, case: Case, state: u64, volume: u6
 /// Removes the files of the other program from the `disturbed` nodes, and checks all nodes.
 async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId]) -> Checked {
     for id in disturbed {
-        let disk = &writer.cluster.disks[id];
+        let disk = &writer.cluster.hosts.disks[id];
         disk.remove(OTHER_FILE).and_then(|()| disk.sync_dir("")).expect("the file exists");
         // A group with types stops if it cannot store its note.
         if writer.cluster.running[id]
@@ -284,7 +285,7 @@ async fn recover(writer: &mut Writer<'_, '_>, disturbed: &[NodeId]) -> Checked {
     writer.avoided.clear();
     writer.overwrite_with_power_cuts(12 * SEGMENT_BYTES).await?;
     writer.check().await?;
-    let mut disks = writer.cluster.disks.iter();
+    let mut disks = writer.cluster.hosts.disks.iter();
     match disks.find(|(id, disk)| !disturbed.contains(id) && disk.times_full() > 0) {
         Some((id, _)) => violation(format!("{id} has filled its own disk")),
         None => Ok(()),

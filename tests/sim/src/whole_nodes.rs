@@ -12,26 +12,22 @@ pub(crate) mod ledger;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use fastrand::Rng;
 use quorate_certificate::FaultModel;
-use quorate_driver_local::{Local, LocalConfig};
-use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
 use quorate_driver_raft::forming::AddressBook;
-use quorate_driver_raft::{RaftConfig, RaftDriver};
-use quorate_host::{HostConfig, Hosted, LogConfig, Notes, Retain};
+use quorate_host::Notes;
 use quorate_host_core::Note;
 use quorate_replicator::{
-    Backend, ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Session,
-    ShardKey, StateMachine, Transport as _,
+    Backend, GroupId, GroupStatus, Health, NodeId, OpenError, Session, ShardKey, StateMachine,
 };
 use quorate_services::state::Activator;
 use quorate_services::state::database::Machine;
 use quorate_shard::limits::Limits;
 use quorate_shard::{Kv, Shards};
-use quorate_storage::{Keep, SimDisk};
-use quorate_transport_memory::{LinkFaults, MemoryHub, MemoryTransport};
+use quorate_storage::Keep;
+use quorate_transport_memory::LinkFaults;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -41,8 +37,8 @@ use self::database::Volumes;
 use self::effects::Effects;
 use self::ledger::{Command, Program};
 use crate::coverage::Coverage;
-use crate::lockstep::{ProcessClock, validators};
-use crate::node::CLUSTER;
+use crate::hosts::Hosts;
+use crate::lockstep::validators;
 use crate::simulation::Driver;
 use crate::violation::{Checked, violation};
 
@@ -53,12 +49,11 @@ pub(crate) struct Node {
     pub(crate) backend: Arc<dyn Backend>,
     /// The client of each group.
     clients: Vec<Client>,
-    pub(crate) transport: Arc<MemoryTransport>,
     _activator: Activator,
 }
 
 pub(crate) struct Cluster<'a> {
-    pub(crate) driver: Driver,
+    pub(crate) hosts: Hosts,
     pub(crate) has_databases: bool,
     /// The group that gets the mistakes, and most of the load.
     pub(crate) group: GroupId,
@@ -82,17 +77,9 @@ pub(crate) struct Cluster<'a> {
     slow_read_rate: u8,
     slow_reads: JoinSet<bool>,
     effects: BTreeMap<GroupId, Effects>,
-    pub(crate) disks: BTreeMap<NodeId, SimDisk>,
     pub(crate) volumes: BTreeMap<NodeId, Volumes>,
     book: AddressBook,
-    seed: u64,
-    founders: Vec<NodeId>,
-    pub(crate) hub: MemoryHub,
-    pub(crate) host: HostConfig,
     pub(crate) limits: Limits,
-    pub(crate) raft: RaftConfig,
-    quorum: Option<QuorumDriver>,
-    began: Instant,
     trace: &'a mut dyn FnMut(&str),
 }
 
@@ -123,16 +110,15 @@ impl<'a> Cluster<'a> {
             _ => sizes[rng.usize(..sizes.len())],
         };
         let ids: Vec<_> = (1..=size).map(NodeId::new).collect();
-        let mut host = HostConfig::default();
-        (host.cluster, host.is_disk_simulated) = (Some(ClusterId::new(CLUSTER)), true);
-        (host.log, host.checkpoint_cache_bytes) = (LogConfig::small(), 64 << 10);
+        let mut hosts = Hosts::on_disks(driver, &ids, seed);
+        hosts.validators =
+            (driver == Driver::Quorum).then(|| validators(&ids, &SPARES, FaultModel::Byzantine));
+        let host = &mut hosts.config;
         (host.log.segment_bytes, host.checkpoint.log_bytes) = (128 << 10, 8192 << rng.u32(..6));
         host.checkpoint.interval = Duration::from_secs(1 << rng.u32(1..4));
-        host.retain = Retain { bytes: 0, age: Duration::ZERO };
-        let (hub, delay) =
-            (MemoryHub::new(seed), Duration::from_millis(1)..=Duration::from_millis(5));
+        let delay = Duration::from_millis(1)..=Duration::from_millis(5);
         let faults = LinkFaults::none().delay(delay).loss(if rng.bool() { 0.0 } else { 0.02 });
-        hub.set_faults(&faults).expect("the faults are valid");
+        hosts.hub.set_faults(&faults).expect("the faults are valid");
         host.groups = groups[rng.usize(..groups.len())];
         let (has_databases, mut book) = (rng.u8(..3) == 0, AddressBook::default());
         for id in &ids {
@@ -151,11 +137,6 @@ impl<'a> Cluster<'a> {
             slow_reads: JoinSet::new(),
             effects: BTreeMap::new(),
             volumes: BTreeMap::new(),
-            disks: BTreeMap::new(),
-            seed,
-            quorum: (driver == Driver::Quorum)
-                .then(|| validators(&ids, &SPARES, FaultModel::Byzantine)),
-            founders: ids.clone(),
             running: BTreeMap::new(),
             may_stop: BTreeSet::new(),
             damaged: BTreeSet::new(),
@@ -163,14 +144,10 @@ impl<'a> Cluster<'a> {
             last_entry: 0,
             cases: Coverage::default().with(cases),
             writes: JoinSet::new(),
-            began: Instant::now(),
-            driver,
+            hosts,
             rng,
             ids,
-            hub,
-            host,
             limits: Limits::default(),
-            raft: RaftConfig::default(),
             trace,
         }
     }
@@ -181,7 +158,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) fn log(&mut self, event: &str) {
-        (self.trace)(&format!("{:?}: {event}", self.began.elapsed()));
+        (self.trace)(&format!("{:?}: {event}", self.hosts.elapsed()));
     }
 
     /// Starts a node, after cutting its power if it runs.
@@ -206,16 +183,7 @@ impl<'a> Cluster<'a> {
         program: Program,
     ) -> Result<(), OpenError> {
         self.crash(id).await;
-        (self.trace)(&format!("{:?}: {id} starts as {program:?}", self.began.elapsed()));
-        let clock =
-            ProcessClock { began: Instant::now(), calendar: UNIX_EPOCH + self.began.elapsed() };
-        let (mut env, transport) = (Env::new(id, "sim", Arc::new(clock), 0), self.hub.connect(id));
-        (env.members, env.transport) = (self.founders.clone(), Some(Arc::clone(&transport) as _));
-        let (mut host, mut raft) = (self.host.clone(), self.raft.clone());
-        host.disk =
-            Some(Arc::new(self.disks.entry(id).or_insert_with(|| SimDisk::new(self.seed)).clone()));
-        (raft.election_timeout, raft.heartbeat_interval) =
-            (Duration::from_millis(200), Duration::from_millis(50));
+        self.log(&format!("{id} starts as {program:?}"));
         let volumes = self.volumes.entry(id).or_default().clone();
         let mut machine: Box<dyn StateMachine> = match self.has_databases {
             true => Box::new(Machine::new(move |directory| volumes.open(directory, program))),
@@ -225,24 +193,14 @@ impl<'a> Cluster<'a> {
         let shards = readers.as_ref().map_or_else(|| machine.access_rules(), |it| it.guards());
         let shards: Shards =
             shards.and_then(|it| it.downcast_ref()).cloned().expect("both machines have shards");
-        let opened = match (self.quorum.clone(), self.driver) {
-            (Some(it), _) => {
-                Hosted::new(it, host).open(QuorumConfig::default(), env, machine).await
-            }
-            (_, Driver::Raft) => Hosted::new(RaftDriver, host).open(raft, env, machine).await,
-            _ => Hosted::new(Local, host).open(LocalConfig::default(), env, machine).await,
-        };
-        if opened.is_err() {
-            transport.close().await;
-            self.volumes[&id].lose_power();
-        }
-        let backend = opened?;
+        let opened = self.hosts.start(id, machine).await;
+        let backend = opened.inspect_err(|_| drop(self.volumes[&id].lose_power()))?;
         let session = Session::new(Arc::clone(&backend)).expect("the system has random numbers");
         let kv = Kv::new(Arc::new(session), &shards);
         let clients =
             self.groups().map(|it| Client::new(kv.clone(), it, readers.clone())).collect();
         let _activator = Activator::start(kv, drop);
-        self.running.insert(id, Node { backend, clients, transport, _activator });
+        self.running.insert(id, Node { backend, clients, _activator });
         Ok(())
     }
 
@@ -257,7 +215,7 @@ impl<'a> Cluster<'a> {
     pub(crate) async fn interrupt(&mut self, id: NodeId) -> Checked {
         if self.has_databases {
             self.doomed = Some(id);
-            self.volumes[&id].cut_after(self.rng.u32(..6), self.disks[&id].clone());
+            self.volumes[&id].cut_after(self.rng.u32(..6), self.hosts.disks[&id].clone());
             self.until("a database is never called", |it| !it.volumes[&id].awaits_cut()).await?;
             self.doomed = None;
         } else {
@@ -280,12 +238,8 @@ impl<'a> Cluster<'a> {
         let health = node.backend.health().to_string();
         let health = health.split(':').next().unwrap_or_default();
         (self.trace)(&format!("{id} loses power at the indexes {applied:?}; it was {health}"));
-        let kept = self.disks[&id].fork(Keep::Random);
-        // The node winds down on a dead disk and network, so it cannot accept anything more.
-        self.disks.insert(id, kept).into_iter().for_each(|dead| dead.cut_at(dead.ops()));
         self.cases.add(&self.volumes[&id].lose_power());
-        node.transport.close().await;
-        let _ = node.backend.close().await;
+        self.hosts.crash(id, Keep::Random).await;
     }
 
     /// Stops all nodes, and returns what the run has covered.
@@ -300,13 +254,13 @@ impl<'a> Cluster<'a> {
             (application, 1),
             ("writes", self.acknowledged.len() as u64),
             ("effects", self.effects.values().map(Effects::count).sum()),
-            ("ms of virtual time", self.began.elapsed().as_millis() as u64),
+            ("ms of virtual time", self.hosts.elapsed().as_millis() as u64),
         ];
         outcome.map(|()| self.cases.with(totals))
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        (0..self.host.groups).map(GroupId::new)
+        (0..self.hosts.config.groups).map(GroupId::new)
     }
 
     /// Returns the status of a replica whose members are not exactly the cluster's nodes, all as
@@ -326,7 +280,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns how many nodes can be down while the others decide.
     pub(crate) fn failures_tolerated(&self) -> usize {
-        (self.ids.len() - 1) / if self.driver == Driver::Quorum { 3 } else { 2 }
+        (self.ids.len() - 1) / if self.hosts.driver == Driver::Quorum { 3 } else { 2 }
     }
 
     pub(crate) fn any_running(&mut self) -> NodeId {
@@ -341,7 +295,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) fn notes(&self, id: NodeId) -> Notes {
-        Notes::open(Arc::new(self.disks[&id].clone())).expect("the node has started before")
+        Notes::open(Arc::new(self.hosts.disks[&id].clone())).expect("the node has started before")
     }
 
     pub(crate) fn note(&self, id: NodeId) -> Note {
@@ -400,7 +354,7 @@ impl<'a> Cluster<'a> {
     /// Adds an entry, and lets some time pass.
     async fn step(&mut self) -> Checked {
         self.last_entry += 1;
-        let any = GroupId::new(self.rng.u32(..self.host.groups));
+        let any = GroupId::new(self.rng.u32(..self.hosts.config.groups));
         let group = if self.rng.bool() { any } else { self.group };
         if !self.is_idle && !self.running.is_empty() {
             self.send(group, Command::Add(self.last_entry), Duration::from_secs(2));

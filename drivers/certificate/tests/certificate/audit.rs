@@ -8,7 +8,7 @@ use quorate_certificate::{
     ValidatorHistory, audit_history,
 };
 
-use crate::common::Cluster;
+use crate::common::Signers;
 use crate::common::chain::{Block, Chain};
 
 fn audit_blocks(chain: &Chain, blocks: &[Block]) -> Result<Audit, AuditError> {
@@ -53,7 +53,7 @@ fn a_history_with_changes_of_the_validators_is_accepted() {
     let audited = audit_file(&chain, &chain.file()).unwrap();
     let found = (audited.first, audited.height, audited.id, audited.epoch, audited.group);
     assert_eq!(found, (1, 14, chain.tip().1, 4, 0));
-    let empty = Chain::new(Cluster::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4));
+    let empty = Chain::new(Signers::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4));
     let audited = audit_file(&empty, &empty.file()).unwrap();
     assert_eq!((audited.first, audited.height, audited.id), (0, 0, empty.tip().1));
 }
@@ -107,7 +107,7 @@ fn known_tip_reveals_missing_tail() {
 
 #[test]
 fn audit_reports_inherited_state() {
-    let cluster = || Cluster::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4);
+    let cluster = || Signers::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4);
     // In these tests, the header of height 10 has the history hash `[10; 32]`.
     let mut chain = Chain::inherited(cluster(), 9, [10; 32]);
     chain.frames(3);
@@ -182,7 +182,7 @@ fn a_single_batch_is_verified_with_the_changes_before_it() {
 /// The only founder may be Byzantine once there are four validators.
 #[test]
 fn recent_header_needs_signers_from_latest_set() {
-    let mut chain = Chain::new(Cluster::new(1, Scheme::Ed25519, FaultModel::Byzantine, 1));
+    let mut chain = Chain::new(Signers::new(1, Scheme::Ed25519, FaultModel::Byzantine, 1));
     chain.frames(1);
     let mut history = ValidatorHistory::new(&chain.genesis, 0);
     let recent = |history: &ValidatorHistory, block: &Block| {
@@ -250,11 +250,11 @@ fn a_header_that_a_quorum_signed_has_to_follow_the_one_before_it() {
 #[test]
 fn the_history_of_another_cluster_is_refused_whole_or_in_part() {
     let chain = Chain::example();
-    let other = Cluster::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4);
+    let other = Signers::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4);
     let error = audit_history(&chain.file()[..], &other.genesis, None).unwrap_err();
     assert!(matches!(error, HistoryFileError::Genesis { .. }), "{error}");
     // Another cluster with the same keys decides the same batches.
-    let mut twin = Chain::new(Cluster::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4));
+    let mut twin = Chain::new(Signers::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4));
     twin.frames(2);
     let mut mixed = chain.blocks.clone();
     mixed[1].certificate = twin.blocks[1].certificate.clone();
@@ -294,7 +294,7 @@ fn swapped_or_too_few_signatures_are_rejected_at_any_height() {
 
 #[test]
 fn any_bit_flip_invalidates_history_file() {
-    let mut chain = Chain::new(Cluster::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4));
+    let mut chain = Chain::new(Signers::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4));
     chain.add(5);
     chain.frames(1);
     for file in [chain.file(), chain.file_from(2)] {
@@ -319,7 +319,7 @@ fn any_bit_flip_invalidates_history_file() {
 
 #[test]
 fn proof_needs_earlier_changes_and_detects_any_bit_flip() {
-    let mut chain = Chain::new(Cluster::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4));
+    let mut chain = Chain::new(Signers::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4));
     chain.add(5);
     chain.frames(1);
     // A batch of one frame, encoded as MessagePack.
@@ -353,7 +353,7 @@ fn proof_needs_earlier_changes_and_detects_any_bit_flip() {
     // Without the change, the header names an unknown validator set.
     let bare = DecidedFrame::new(&chain.genesis, 0, [], last.as_decided(), 0).unwrap();
     assert!(matches!(bare.verify(&chain.genesis), Err(ProofError::Decision(_))));
-    let other = Cluster::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4);
+    let other = Signers::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4);
     let error = proof.verify(&other.genesis).unwrap_err();
     assert!(matches!(error, ProofError::Genesis { .. }), "{error}");
     // Slot 1 does not exist, and a validator change has no frames.
@@ -382,7 +382,7 @@ proptest! {
 
     #[test]
     fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        let chain = Chain::new(Cluster::new(7, Scheme::Ed25519, FaultModel::Byzantine, 1));
+        let chain = Chain::new(Signers::new(7, Scheme::Ed25519, FaultModel::Byzantine, 1));
         let file = [&chain.file()[..30], &bytes].concat();
         prop_assert!(audit_history(&bytes[..], &chain.genesis, None).is_err());
         prop_assert!(audit_history(&file[..], &chain.genesis, None).is_err());

@@ -8,7 +8,7 @@ use quorate_certificate::{
 use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash, ProtocolVersion};
 use quorate_replicator::{CallSignature, Frame, FrameId, LogTime, SessionId, ShardKey};
 
-use crate::common::Cluster;
+use crate::common::Signers;
 
 fn encode(frames: &[Frame]) -> Bytes {
     let witness = HistoryHash { index: 0, history: [0; 32] };
@@ -32,7 +32,7 @@ fn sign(key: &CallKey, frames: &mut [Frame]) {
         Some(Box::new(CallSignature { frames: frames_count, key: key.into(), signature }));
 }
 
-fn audit(cluster: &Cluster, genesis: &Genesis, frames: &[Frame]) -> Result<(), AuditError> {
+fn audit(cluster: &Signers, genesis: &Genesis, frames: &[Frame]) -> Result<(), AuditError> {
     let body = encode(frames);
     let header = cluster.first(BodyKind::Frames, &body);
     let certificate = cluster.certificate(&header, 0, &[1, 2, 3]).encode();
@@ -44,8 +44,8 @@ fn audit(cluster: &Cluster, genesis: &Genesis, frames: &[Frame]) -> Result<(), A
 #[test]
 fn audit_reports_unsigned_frame_despite_quorum() {
     for scheme in Scheme::ALL {
-        let plain = Cluster::new(7, scheme, FaultModel::Byzantine, 4);
-        let mut cluster = Cluster::new(7, scheme, FaultModel::Byzantine, 4);
+        let plain = Signers::new(7, scheme, FaultModel::Byzantine, 4);
+        let mut cluster = Signers::new(7, scheme, FaultModel::Byzantine, 4);
         cluster.genesis = cluster.genesis.with_signed_frames();
         let key = CallKey::generate(&cluster.genesis).unwrap();
         let session = SessionId::new(key.session());

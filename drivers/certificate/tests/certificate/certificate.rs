@@ -5,16 +5,16 @@ use quorate_certificate::{
     ValidatorSet, VoteType, body_hash, proposal_bytes, verify_certificate, vote_bytes,
 };
 
-use crate::common::{Cluster, key, validator};
+use crate::common::{Signers, key, validator};
 
 const BODY: &[u8] = b"the batch";
 
-fn cluster() -> Cluster {
-    Cluster::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4)
+fn cluster() -> Signers {
+    Signers::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4)
 }
 
 fn verify(
-    cluster: &Cluster,
+    cluster: &Signers,
     certificate: &Certificate,
     header: &Header,
     body: &[u8],
@@ -50,7 +50,7 @@ fn a_quorum_decides_and_one_fewer_does_not() {
             (FaultModel::Crash, 3, 2),
             (FaultModel::Crash, 5, 3),
         ] {
-            let cluster = Cluster::new(7, scheme, model, count);
+            let cluster = Signers::new(7, scheme, model, count);
             let header = cluster.first(BodyKind::Frames, BODY);
             let nodes: Vec<u64> = (1..=count.into()).collect();
             for signed in 0..=nodes.len() {
@@ -77,7 +77,7 @@ fn quorum_counts_voting_power() {
         keys.iter().zip(powers).map(|((node, key), power)| validator(*node, power, key)).collect();
     let genesis =
         Genesis::new([7; 16], FaultModel::Byzantine, Scheme::Ed25519, 500, validators).unwrap();
-    let cluster = Cluster { genesis, keys };
+    let cluster = Signers { genesis, keys };
     let header = cluster.first(BodyKind::Frames, BODY);
     assert_eq!(verify(&cluster, &cluster.certificate(&header, 0, &[1]), &header, BODY), Ok(()));
     let heads = cluster.certificate(&header, 0, &[2, 3, 4]);
@@ -163,7 +163,7 @@ fn certificate_is_bound_to_cluster_group_epoch_height_and_round() {
     assert_eq!(verify(&cluster, &moved(2, 0, later.id()), &later, BODY), Err(error));
 
     // Another cluster with the same keys, and another group of this one.
-    let other = Cluster::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4);
+    let other = Signers::new(8, Scheme::Ed25519, FaultModel::Byzantine, 4);
     assert_eq!(verify(&other, &good, &header, BODY), signature);
     let (chain, model) = (cluster.genesis.chain(1), FaultModel::Byzantine);
     let bytes = header.encode();
@@ -220,7 +220,7 @@ fn a_batch_or_header_that_was_not_decided_is_refused() {
 #[test]
 fn any_bit_flip_in_certificate_header_or_batch_is_detected() {
     for scheme in Scheme::ALL {
-        let cluster = Cluster::new(7, scheme, FaultModel::Byzantine, 4);
+        let cluster = Signers::new(7, scheme, FaultModel::Byzantine, 4);
         let header = cluster.first(BodyKind::Frames, BODY);
         let certificate = cluster.certificate(&header, 3, &[1, 2, 4]);
         let parts = [certificate.encode(), header.encode(), BODY.to_vec()];

@@ -6,16 +6,16 @@ use quorate_certificate::{
     proposal_bytes, session_of, vote_bytes,
 };
 
-use crate::common::Cluster;
+use crate::common::Signers;
 
 #[test]
 fn encodings_match_golden_file() {
-    let cluster = Cluster::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4);
+    let cluster = Signers::new(7, Scheme::Ed25519, FaultModel::Byzantine, 4);
     let chain = cluster.chain();
     let header = cluster.first(BodyKind::Frames, b"the batch");
     let id = header.id();
     let [crash, long] = [Scheme::MlDsa65, Scheme::Hybrid]
-        .map(|scheme| Cluster::new(7, scheme, FaultModel::Crash, 3).genesis.hash());
+        .map(|scheme| Signers::new(7, scheme, FaultModel::Crash, 3).genesis.hash());
     let prevote = vote_bytes(&chain, 5, VoteType::Prevote, 6, 7, Some(&id), 8);
     let nil = vote_bytes(&chain, 5, VoteType::Precommit, 6, 7, None, 8);
     let frame = |serial, valid_until_ms| {

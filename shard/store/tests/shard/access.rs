@@ -31,12 +31,12 @@ const REMOVE: u16 = 131;
 /// The session of all frames that a `Harness` applies.
 const SESSION: SessionId = SessionId::new([1; 16]);
 
-struct Cluster {
+struct GuardedStore {
     direct: Arc<FakeReplicator<Direct>>,
     shards: Shards,
 }
 
-impl Cluster {
+impl GuardedStore {
     fn new(builder: ShardsBuilder) -> Self {
         let (direct, shards) = Direct::new(builder);
         Self { direct, shards }
@@ -124,7 +124,7 @@ fn rights_on_an_organisation_differ_from_rights_in_it() {
 
 #[tokio::test]
 async fn each_operation_needs_the_rights_for_what_it_changes_and_reveals() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     cluster
         .change(|policy| {
             policy.grant("reader", pattern("acme/*"), &[Right::Read, Right::Watch])?;
@@ -165,7 +165,7 @@ async fn denial_does_not_depend_on_the_namespace_and_rules_see_the_operation() {
             if frame.payload == put("k", 1) { Ok(()) } else { Err("too long".into()) }
         }
     }
-    let cluster = Cluster::new(Shards::builder().rules(1, OnlyShortPuts));
+    let cluster = GuardedStore::new(Shards::builder().rules(1, OnlyShortPuts));
     cluster.change(|policy| policy.grant("alice", pattern("acme/*"), &[Right::Write])).await;
     let expected = Err("access denied: bob has no write right on acme/a".into());
     assert_eq!(cluster.validate("acme/a", by("bob", &put("k", 2))), expected);
@@ -177,7 +177,7 @@ async fn denial_does_not_depend_on_the_namespace_and_rules_see_the_operation() {
 
 #[tokio::test]
 async fn changes_that_lock_out_or_open_up_need_force() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     let alice = cluster.access("alice");
     assert!(is_unsafe(alice.grant("bob", Pattern::all(), &[Right::Admin], WITHIN).await));
     alice.grant("alice", Pattern::all(), &[Right::Admin], WITHIN).await.unwrap();
@@ -196,7 +196,7 @@ async fn changes_that_lock_out_or_open_up_need_force() {
 
 #[tokio::test]
 async fn rates_follow_log_time_for_each_principal_and_namespace() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     cluster
         .change(|policy| {
             policy.limit_principal(EVERYONE, limit(3, 0, None))?;
@@ -233,7 +233,7 @@ async fn rates_follow_log_time_for_each_principal_and_namespace() {
 
 #[tokio::test]
 async fn namespace_cannot_grow_beyond_its_size_but_can_shrink() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     assert_eq!(denial(&mut cluster.direct.harness(), "alice", "acme/a", put("old", 9000)), None);
     cluster.change(|it| it.limit_namespaces(pattern("acme/*"), limit(0, 0, Some(2000)))).await;
     let mut write = {
@@ -260,7 +260,7 @@ fn total(bytes: u64) -> Option<Limit> {
 
 #[tokio::test]
 async fn total_counts_namespaces_and_follows_deletion_expiry_removal_and_restore() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     assert_eq!(denial(&mut cluster.direct.harness(), "alice", "shop/0", put("k", 1)), None);
     cluster
         .change(|policy| {
@@ -295,7 +295,7 @@ async fn total_counts_namespaces_and_follows_deletion_expiry_removal_and_restore
 
 #[tokio::test]
 async fn older_client_neither_sees_nor_drops_totals() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     cluster.change(|policy| policy.limit_namespaces(pattern("shop/*"), total(4000))).await;
     let answer = cluster.shards.query(&shard("a/b"), &encode_op(READ_POLICY, &())).unwrap();
     let seen: Bytes = decode_body(open_answer(&answer).unwrap().unwrap()).unwrap();
@@ -310,7 +310,7 @@ async fn older_client_neither_sees_nor_drops_totals() {
 
 #[tokio::test]
 async fn revoked_key_outlasts_an_older_client_and_the_end_of_all_rules() {
-    let (cluster, key_id) = (Cluster::new(Shards::builder()), "0f".repeat(32));
+    let (cluster, key_id) = (GuardedStore::new(Shards::builder()), "0f".repeat(32));
     cluster.change(|policy| policy.revoke_key(&key_id, "app")).await;
     let answer = cluster.shards.query(&shard("a/b"), &encode_op(READ_POLICY, &())).unwrap();
     let seen: Bytes = decode_body(open_answer(&answer).unwrap().unwrap()).unwrap();
@@ -326,7 +326,7 @@ async fn revoked_key_outlasts_an_older_client_and_the_end_of_all_rules() {
 
 #[tokio::test]
 async fn change_of_a_large_policy_logs_only_the_difference() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     let grant = |policy: &mut Policy, number: usize| {
         policy.grant(&format!("tenant{number}"), pattern(&format!("t{number}/*")), &[Right::Read])
     };
@@ -347,7 +347,7 @@ async fn change_of_a_large_policy_logs_only_the_difference() {
 
 #[tokio::test]
 async fn principal_cannot_use_the_idempotency_key_of_another() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     cluster.change(|policy| policy.grant(EVERYONE, pattern("acme/*"), &[Right::Write])).await;
     let validate = |name: &str, op| cluster.validate("acme/a", by(name, &keyed("ann", op)));
     let (put, rules) = (put("k", 1), encode_op(SET_RULES, &(0,)));
@@ -357,7 +357,7 @@ async fn principal_cannot_use_the_idempotency_key_of_another() {
 
 #[tokio::test]
 async fn restored_machine_has_the_same_policy_rates_and_checkpoints() {
-    let cluster = Cluster::new(Shards::builder());
+    let cluster = GuardedStore::new(Shards::builder());
     cluster.direct.harness().checkpoint();
     assert_eq!(cluster.direct.harness().store.0.len(), 2, "only the format and the state limit");
     cluster
@@ -400,7 +400,7 @@ fn signature(principal: &str, key: &str, session: SessionId) -> Vec<u8> {
 
 #[tokio::test]
 async fn policy_with_keys_accepts_only_sessions_that_the_principal_signed() {
-    let cluster = Cluster::new(Shards::builder().verifier(verify));
+    let cluster = GuardedStore::new(Shards::builder().verifier(verify));
     let key = PrincipalKey::new("alice", |_| Ok(signature("alice", "k:a", SESSION)));
     let alice = cluster.access("alice").signed_by(key);
     let grant = async || alice.grant("alice", Pattern::all(), &[Right::Admin], WITHIN).await;

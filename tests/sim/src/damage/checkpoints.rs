@@ -26,11 +26,11 @@ pub(super) async fn lose(cluster: &mut Cluster<'_>) -> Checked<bool> {
     }
     cluster.log(&format!("{victims:?} lose their checkpoints"));
     for id in &victims {
-        let (disk, path) = (&cluster.disks[id], format!("checkpoint/{}.redb", cluster.group));
+        let (disk, path) = (&cluster.hosts.disks[id], format!("checkpoint/{}.redb", cluster.group));
         disk.remove(&path).and_then(|()| disk.sync_dir("checkpoint")).expect("the file exists");
     }
     cluster.damaged.extend(&victims);
-    let liars = if cluster.driver == Driver::Quorum { size / 3 } else { 0 };
+    let liars = if cluster.hosts.driver == Driver::Quorum { size / 3 } else { 0 };
     let (case, remedy) = match victims.len() {
         lost if lost <= cluster.failures_tolerated() => ("nodes that open again", None),
         lost if size - lost > liars => ("advised restarts", Some(Remedy::Restart)),
@@ -101,7 +101,7 @@ async fn restart(cluster: &mut Cluster<'_>, victims: &[NodeId]) -> Checked {
     if cluster.rng.bool() {
         let (id, operations) = (victims[0], cluster.rng.u64(..150));
         cluster.doomed = Some(id);
-        cluster.disks[&id].cut_at(cluster.disks[&id].ops() + operations);
+        cluster.hosts.disks[&id].cut_at(cluster.hosts.disks[&id].ops() + operations);
         cluster.run_for(4000).await?;
         cluster.start(id, Program::Usual).await?;
         cluster.doomed = None;

@@ -1,24 +1,20 @@
 //! Whole nodes behind slow uplinks, and the sessions that write to them.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_certificate::FaultModel;
-use quorate_driver_quorum::QuorumConfig;
-use quorate_driver_raft::{RaftConfig, RaftDriver};
-use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Backend, Batch, CheckpointPairs, CheckpointReader, ClusterId, Decision, Driver as _,
-    Durability, Env, Frame, FrameId, GroupId, NodeId, Outcomes, RestoreError, SessionId, ShardKey,
-    StateMachine,
+    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Frame, FrameId, GroupId, NodeId,
+    Outcomes, RestoreError, SessionId, ShardKey, StateMachine,
 };
 use quorate_transport_memory::MemoryHub;
 use tokio::time::{Instant, sleep};
 
 use super::uplink::Uplink;
-use crate::lockstep::{ProcessClock, validators};
-use crate::node::CLUSTER;
+use crate::hosts::Hosts;
+use crate::lockstep::validators;
 use crate::simulation::Driver;
 use crate::violation::{Checked, violation};
 
@@ -34,23 +30,15 @@ pub(super) struct Site {
 /// Starts three Raft nodes or four validators, with the default settings.
 pub(super) async fn start(driver: Driver, hub: &MemoryHub, groups: u32, rate: usize) -> Vec<Site> {
     let ids = Vec::from_iter((1..=if driver == Driver::Quorum { 4 } else { 3 }).map(NodeId::new));
-    let (quorum, mut sites) = (validators(&ids, &[], FaultModel::Byzantine), Vec::new());
-    for id in &ids {
-        let clock = ProcessClock { began: Instant::now(), calendar: UNIX_EPOCH };
-        let (mut env, uplink) =
-            (Env::new(*id, "sim", Arc::new(clock), 0), Uplink::start(hub.connect(*id), rate));
-        (env.members, env.transport) = (ids.clone(), Some(Arc::clone(&uplink) as _));
-        env.durability = Durability::Memory;
-        let (mut host, machine) = (HostConfig::default(), Box::new(Sink));
-        (host.cluster, host.groups, host.leaders_together) =
-            (Some(ClusterId::new(CLUSTER)), groups, true);
-        let node = match driver {
-            Driver::Quorum => {
-                Hosted::new(quorum.clone(), host).open(QuorumConfig::default(), env, machine).await
-            }
-            _ => Hosted::new(RaftDriver, host).open(RaftConfig::default(), env, machine).await,
-        };
-        sites.push(Site { node: node.expect("a node in memory starts"), uplink });
+    let (mut hosts, mut sites) = (Hosts::in_memory(driver, &ids, hub.clone()), Vec::new());
+    hosts.validators = Some(validators(&ids, &[], FaultModel::Byzantine));
+    (hosts.config.groups, hosts.config.leaders_together) = (groups, true);
+    for id in ids {
+        let mut uplink = None;
+        let slowed = |transport| Arc::clone(uplink.insert(Uplink::start(transport, rate))) as _;
+        let node = hosts.start_behind(id, Box::new(Sink), slowed).await;
+        let node = node.expect("a node in memory starts");
+        sites.push(Site { node, uplink: uplink.expect("the node has a transport") });
     }
     sites
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{GroupId, GroupStatus, Health, NodeId};
-use quorate_storage::{Keep, SimDisk};
-use quorate_transport_memory::{LinkFaults, MemoryHub};
+use quorate_storage::Keep;
+use quorate_transport_memory::LinkFaults;
 
-use super::node::{Node, Settings};
+use super::node::{Node, draw_hosts};
 use super::world::{Shared, lock};
+use crate::hosts::Hosts;
 use crate::violation::Checked;
 
 const MS: Duration = Duration::from_millis(1);
@@ -18,24 +19,20 @@ const MS: Duration = Duration::from_millis(1);
 pub(super) struct Cluster {
     world: Shared,
     rng: fastrand::Rng,
-    settings: Settings,
-    hub: MemoryHub,
+    hosts: Hosts,
     running: BTreeMap<NodeId, Node>,
-    /// The disks of the nodes that do not run.
-    stopped: BTreeMap<NodeId, SimDisk>,
 }
 
 impl Cluster {
     pub(super) fn new(shared: &Shared) -> Self {
         let mut world = lock(shared);
-        let (mut rng, settings) = (world.rng.fork(), Settings::draw(&mut world));
-        let (nodes, layout) = (settings.ids.len(), world.layout);
+        let mut rng = world.rng.fork();
+        let hosts = draw_hosts(&mut world, &mut rng);
+        let (nodes, layout) = (hosts.founders.len(), world.layout);
         let runs = if world.has_validators { "runs with validators" } else { "runs with Raft" };
         world.cases.count(runs);
         world.log(format_args!("{runs}: {nodes} nodes, {layout:?}"));
-        let stopped = settings.ids.iter().map(|id| (*id, SimDisk::new(rng.u64(..)))).collect();
-        let (world, hub) = (Arc::clone(shared), MemoryHub::new(rng.u64(..)));
-        let cluster = Self { world, rng, settings, hub, running: BTreeMap::new(), stopped };
+        let cluster = Self { world: Arc::clone(shared), rng, hosts, running: BTreeMap::new() };
         cluster.set_link_faults(0.0);
         cluster
     }
@@ -44,19 +41,19 @@ impl Cluster {
     fn set_link_faults(&self, share: f64) {
         let faults = LinkFaults::none().delay(MS..=2 * MS).loss(share);
         let faults = faults.duplication(share, 50 * MS).reordering(share, 50 * MS);
-        self.hub.set_faults(&faults).expect("the share is below 1");
+        self.hosts.hub.set_faults(&faults).expect("the share is below 1");
     }
 
     async fn start(&mut self, id: NodeId) -> Checked {
-        if let Some(stopped) = self.stopped.remove_entry(&id) {
-            let node = Node::start(&self.world, &self.settings, stopped, &self.hub).await?;
+        if !self.running.contains_key(&id) {
+            let node = Node::start(&self.world, &mut self.hosts, id).await?;
             self.running.insert(id, node);
         }
         Ok(())
     }
 
     pub(super) async fn start_all(&mut self) -> Checked {
-        for id in self.settings.ids.clone() {
+        for id in self.hosts.founders.clone() {
             self.start(id).await?;
         }
         Ok(())
@@ -73,7 +70,7 @@ impl Cluster {
                     None => world.log(format_args!("{id} closes")),
                 }
             }
-            self.stopped.insert(id, node.stop(keep).await?);
+            node.stop(&mut self.hosts, keep).await?;
         }
         Ok(())
     }
@@ -81,7 +78,7 @@ impl Cluster {
     /// Closes all nodes, also if one of them fails.
     pub(super) async fn stop_all(&mut self) -> Checked {
         let mut stopped = Ok(());
-        for id in self.settings.ids.clone() {
+        for id in self.hosts.founders.clone() {
             stopped = stopped.and(self.stop(id, None).await);
         }
         stopped
@@ -99,7 +96,7 @@ impl Cluster {
 
     /// Begins or ends a fault, or mostly does nothing.
     pub(super) async fn draw_fault(&mut self) -> Checked {
-        let ids = &self.settings.ids;
+        let ids = &self.hosts.founders;
         let [id, other] = [(); 2].map(|()| ids[self.rng.usize(..ids.len())]);
         let group = lock(&self.world).any_group();
         match (self.rng.u32(..1000), self.running.get(&id)) {
@@ -109,7 +106,7 @@ impl Cluster {
             (6..12, Some(node)) => node.disk.cut_at(node.disk.ops() + self.rng.u64(..30)),
             (12..14, _) => {
                 self.note("blackouts", format_args!("all nodes lose their power"));
-                for id in self.settings.ids.clone() {
+                for id in self.hosts.founders.clone() {
                     self.stop(id, Some(Keep::Random)).await?;
                 }
             }
@@ -120,13 +117,13 @@ impl Cluster {
             (30..80, Some(node)) => node.machines.shards.cool(0).expect("the file is in memory"),
             (200..206, _) => {
                 self.note_partition(format_args!("{id} is cut off"));
-                self.hub.split(&[&[id]]);
+                self.hosts.hub.split(&[&[id]]);
             }
             (206..210, _) if id != other => {
                 self.note_partition(format_args!("{id} cannot send to {other}"));
-                self.hub.cut_one_way(id, other);
+                self.hosts.hub.cut_one_way(id, other);
             }
-            (210..260, _) => self.hub.heal(),
+            (210..260, _) => self.hosts.hub.heal(),
             (260..275, _) => self.stall(id),
             (275..280, _) => lock(&self.world).stalled = None,
             (280..330, _) => {
@@ -164,7 +161,7 @@ impl Cluster {
 
     /// Ends all faults, and starts the nodes that do not run.
     pub(super) async fn heal(&mut self) -> Checked {
-        self.hub.heal();
+        self.hosts.hub.heal();
         self.set_link_faults(0.0);
         // The last call of `draw_fault` may not have been checked.
         self.check().await?;

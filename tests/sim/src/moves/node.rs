@@ -2,58 +2,39 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use quorate_certificate::FaultModel;
-use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
-use quorate_driver_raft::{RaftConfig, RaftDriver};
-use quorate_host::{HostConfig, Hosted, LogConfig, Retain};
-use quorate_replicator::{
-    Backend, ClusterId, Driver, Durability, Env, Event, EventStream, GroupId, NodeId, Transport,
-};
+use quorate_replicator::{Backend, Event, EventStream, GroupId, NodeId};
 use quorate_storage::{Disk, Keep, SimDisk};
-use quorate_transport_memory::{MemoryHub, MemoryTransport};
-use tokio::time::Instant;
 
 use super::machines::Machines;
 use super::network::StallingTransport;
 use super::recorded::Recorded;
 use super::world::{Endpoint, Shared, World, lock};
-use crate::lockstep::{ProcessClock, validators};
-use crate::node::CLUSTER;
+use crate::hosts::Hosts;
+use crate::lockstep::validators;
+use crate::simulation::Driver;
 use crate::violation::{Checked, violation};
 
-/// The configuration that all nodes of a run share.
-pub(super) struct Settings {
-    pub(super) ids: Vec<NodeId>,
-    host: HostConfig,
-    raft: RaftConfig,
-    /// Takes the place of Raft if the run has validators.
-    quorum: Option<QuorumDriver>,
-}
-
-impl Settings {
-    /// Draws limits that are so small that a run rotates its log and needs snapshots.
-    pub(super) fn draw(world: &mut World) -> Self {
-        let World { rng, layout, has_validators, .. } = world;
-        let size = if rng.u32(..4) == 0 { 4 + u64::from(!*has_validators) } else { 3 };
-        let ids: Vec<_> = (1..=size).map(NodeId::new).collect();
-        let mut host = HostConfig::default();
-        (host.cluster, host.is_disk_simulated) = (Some(ClusterId::new(CLUSTER)), true);
-        (host.groups, host.added_groups) = (layout.home_groups, layout.groups - layout.home_groups);
-        (host.log, host.checkpoint_cache_bytes) = (LogConfig::small(), 64 << 10);
-        host.log.segment_bytes = 512 << 10;
-        host.checkpoint.log_bytes = 8192 << rng.u32(..4);
-        host.retain = Retain { bytes: 0, age: Duration::ZERO };
-        let mut raft = RaftConfig::default();
-        raft.election_timeout = Duration::from_millis(100);
-        raft.heartbeat_interval = Duration::from_millis(25);
-        raft.catch_up_bytes = if rng.bool() { 0 } else { 8 << 10 };
-        // Fewer than four can tolerate only crashes.
-        let model = if ids.len() < 4 { FaultModel::Crash } else { FaultModel::Byzantine };
-        let quorum = has_validators.then(|| validators(&ids, &[], model));
-        Self { ids, host, raft, quorum }
-    }
+/// Draws limits that are so small that a run rotates its log and needs snapshots.
+pub(super) fn draw_hosts(world: &mut World, seeds: &mut fastrand::Rng) -> Hosts {
+    let World { rng, layout, has_validators, .. } = world;
+    let size = if rng.u32(..4) == 0 { 4 + u64::from(!*has_validators) } else { 3 };
+    let ids: Vec<_> = (1..=size).map(NodeId::new).collect();
+    let disks = ids.iter().map(|id| (*id, SimDisk::new(seeds.u64(..)))).collect();
+    let driver = if *has_validators { Driver::Quorum } else { Driver::Raft };
+    let mut hosts = Hosts::on_disks(driver, &ids, seeds.u64(..));
+    // Fewer than four can tolerate only crashes.
+    let model = if ids.len() < 4 { FaultModel::Crash } else { FaultModel::Byzantine };
+    (hosts.disks, hosts.validators) = (disks, has_validators.then(|| validators(&ids, &[], model)));
+    let Hosts { config, raft, .. } = &mut hosts;
+    (config.groups, config.added_groups) = (layout.home_groups, layout.groups - layout.home_groups);
+    config.checkpoint.log_bytes = 8192 << rng.u32(..4);
+    raft.election_timeout = Duration::from_millis(100);
+    raft.heartbeat_interval = Duration::from_millis(25);
+    raft.catch_up_bytes = if rng.bool() { 0 } else { 8 << 10 };
+    hosts
 }
 
 pub(super) struct Node {
@@ -62,47 +43,30 @@ pub(super) struct Node {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) machines: Arc<Machines>,
     pub(super) disk: SimDisk,
-    transport: Arc<MemoryTransport>,
     events: EventStream,
 }
 
 impl Node {
-    pub(super) async fn start(
-        world: &Shared,
-        settings: &Settings,
-        (id, disk): (NodeId, SimDisk),
-        hub: &MemoryHub,
-    ) -> Checked<Self> {
-        let (machines, calendar) = {
+    pub(super) async fn start(world: &Shared, hosts: &mut Hosts, id: NodeId) -> Checked<Self> {
+        let machines = {
             let mut world = lock(world);
             world.log(format_args!("{id} starts"));
             let history_bytes = if world.rng.bool() { 0 } else { 8 << 10 };
-            (Arc::new(Machines::new(world.layout, history_bytes)), UNIX_EPOCH + world.elapsed())
+            Arc::new(Machines::new(world.layout, history_bytes))
         };
-        let transport = hub.connect(id);
-        let clock = Arc::new(ProcessClock { began: Instant::now(), calendar });
-        let mut env = Env::new(id, "sim", clock, 0);
-        (env.members, env.durability) = (settings.ids.clone(), Durability::Disk);
-        let stalling =
-            StallingTransport { world: Arc::clone(world), inner: Arc::clone(&transport) };
-        env.transport = Some(Arc::new(stalling));
-        let mut host = settings.host.clone();
-        host.disk = Some(Arc::new(disk.clone()));
         let machine = Box::new(Recorded {
             world: Arc::clone(world),
             machines: Arc::clone(&machines),
             node: id,
             group: GroupId::new(0),
         });
-        let opened = match settings.quorum.clone() {
-            Some(it) => Hosted::new(it, host).open(QuorumConfig::default(), env, machine).await,
-            None => Hosted::new(RaftDriver, host).open(settings.raft.clone(), env, machine).await,
-        };
+        let stalling = |inner| Arc::new(StallingTransport { world: Arc::clone(world), inner }) as _;
+        let opened = hosts.start_behind(id, machine, stalling).await;
         let backend = opened.or_else(|error| violation(format!("{id} cannot start: {error}")))?;
         let endpoint = Endpoint { backend: Arc::clone(&backend), shards: machines.shards.clone() };
         lock(world).running.insert(id, endpoint);
-        let events = backend.admin().events();
-        Ok(Self { id, world: Arc::clone(world), backend, machines, disk, transport, events })
+        let (events, disk) = (backend.admin().events(), hosts.disk(id));
+        Ok(Self { id, world: Arc::clone(world), backend, machines, disk, events })
     }
 
     /// Returns whether a planned power cut has not happened yet.
@@ -131,22 +95,20 @@ impl Node {
         world.history.oracles.iter().try_for_each(|it| self.machines.check_backup(&it.shard))
     }
 
-    /// Ends the process, and returns its disk. With `keep`, it crashes, and that part of its
-    /// unflushed data survives.
-    pub(super) async fn stop(self, keep: Option<Keep>) -> Checked<SimDisk> {
-        let Self { id, world, backend, disk, transport, .. } = &self;
-        let is_orderly = keep.is_none();
-        lock(world).running.remove(id);
-        let kept = keep.map(|keep| disk.fork(keep));
-        if !is_orderly {
-            // The node winds down on a dead disk and network, so it cannot accept anything more.
-            disk.cut_at(disk.ops());
-            transport.close().await;
+    /// Ends the process. With `keep`, it crashes, and that part of its unflushed data survives.
+    pub(super) async fn stop(self, hosts: &mut Hosts, keep: Option<Keep>) -> Checked {
+        let id = self.id;
+        lock(&self.world).running.remove(&id);
+        if let Some(keep) = keep {
+            hosts.crash(id, keep).await;
+            return Ok(());
         }
-        match backend.close().await {
-            Err(error) if self.has_power() && is_orderly => violation(format!("{id}: {error}")),
-            // A planned power cut must not reach the next process.
-            _ => Ok(kept.unwrap_or_else(|| disk.fork(Keep::Random))),
+        let closed = hosts.close(id).await;
+        // A planned power cut must not reach the next process.
+        hosts.disks.insert(id, self.disk.fork(Keep::Random));
+        match closed {
+            Err(error) if self.has_power() => violation(format!("{id}: {error}")),
+            _ => Ok(()),
         }
     }
 }

@@ -47,8 +47,9 @@ pub(crate) enum Outcome {
 impl<'a, 'b> Writer<'a, 'b> {
     /// Draws the size of all values among the `sizes` that the cluster takes.
     pub(crate) fn new(cluster: &'a mut Cluster<'b>, sizes: &[usize]) -> Self {
-        let fits =
-            |bytes: &&usize| **bytes + KEY_BYTES as usize <= cluster.host.bytes_in_flight_max;
+        let fits = |bytes: &&usize| {
+            **bytes + KEY_BYTES as usize <= cluster.hosts.config.bytes_in_flight_max
+        };
         let sizes = Vec::from_iter(sizes.iter().filter(fits));
         let value_bytes = *sizes[cluster.rng.usize(..sizes.len())];
         let (avoided, checkpoints, values, unknown, left) = Default::default();
@@ -66,7 +67,7 @@ impl<'a, 'b> Writer<'a, 'b> {
     }
 
     fn group(&self, key: u32) -> GroupId {
-        GroupId::new(key % self.cluster.host.groups)
+        GroupId::new(key % self.cluster.hosts.config.groups)
     }
 
     /// Returns a name whose order differs from that of the numbers, so that new keys split pages.

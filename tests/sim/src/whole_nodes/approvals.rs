@@ -18,7 +18,7 @@ const APPROVAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn add_validator(cluster: &mut Cluster<'_>, new: NodeId) -> Checked {
     cluster.record("further validators");
     let (chain, address) =
-        (genesis(&cluster.founders, FaultModel::Byzantine).key_chain(), format!("{new}:1"));
+        (genesis(&cluster.hosts.founders, FaultModel::Byzantine).key_chain(), format!("{new}:1"));
     let add = ValidatorChange::add(&chain, new.number(), 1, &key(new)).expect("the key can sign");
     let change = ChangeProposal::new(vec![add], vec![(new.number(), address.clone())]);
     let change = change.expect("the change is small").encode();
@@ -26,9 +26,9 @@ pub(crate) async fn add_validator(cluster: &mut Cluster<'_>, new: NodeId) -> Che
     let approvers = cluster.ids.clone();
     cluster.ids.push(new);
     cluster.start(new, Program::Usual).await?;
-    let (end, mut calls) = (cluster.began.elapsed() + PATIENCE, JoinSet::new());
+    let (end, mut calls) = (cluster.hosts.elapsed() + PATIENCE, JoinSet::new());
     while let Some(odd) = cluster.group_with_other_members() {
-        if cluster.began.elapsed() >= end {
+        if cluster.hosts.elapsed() >= end {
             return violation(format!("a group never gets the validator {new}: {odd:?}"));
         }
         if calls.is_empty() {

@@ -57,7 +57,7 @@ impl Healing<'_, '_> {
 
     /// Runs until each group on each node has just the running nodes, all as voters.
     async fn heal(&mut self) -> Checked {
-        let (end, mut cuts) = (self.cluster.began.elapsed() + PATIENCE, self.cluster.rng.u8(..4));
+        let (end, mut cuts) = (self.cluster.hosts.elapsed() + PATIENCE, self.cluster.rng.u8(..4));
         loop {
             let views =
                 self.cluster.running.iter().map(|(id, it)| (*id, it.backend.status().groups));
@@ -65,7 +65,7 @@ impl Healing<'_, '_> {
             let Some(odd) = self.cluster.group_with_other_members() else {
                 return Ok(());
             };
-            if self.cluster.began.elapsed() >= end {
+            if self.cluster.hosts.elapsed() >= end {
                 return violation(format!(
                     "a group never gets the voters {:?}: {odd:?}",
                     self.cluster.ids
@@ -85,7 +85,7 @@ impl Healing<'_, '_> {
     /// Lets each node hear of all, and begin its next change. Returns whether one has.
     fn plan(&mut self, views: &BTreeMap<NodeId, Vec<GroupStatus>>) -> Checked<bool> {
         let (now, running): (_, BTreeSet<_>) =
-            (self.cluster.began.elapsed(), views.keys().copied().collect());
+            (self.cluster.hosts.elapsed(), views.keys().copied().collect());
         let mut has_begun = false;
         for (id, (healer, call)) in &mut self.healers {
             for (node, groups) in views {

@@ -6,7 +6,7 @@ use quorate_certificate::{
     vote_bytes,
 };
 
-use crate::common::{Cluster, key};
+use crate::common::{Signers, key};
 
 /// One decided batch.
 #[derive(Clone)]
@@ -40,15 +40,15 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    pub(crate) fn new(cluster: Cluster) -> Self {
-        let Cluster { genesis, keys } = cluster;
+    pub(crate) fn new(cluster: Signers) -> Self {
+        let Signers { genesis, keys } = cluster;
         let validators = ValidatorHistory::new(&genesis, 0);
         let previous = *validators.chain().as_bytes();
         Self { genesis, blocks: Vec::new(), before: 0, validators, keys, previous }
     }
 
     /// Creates a chain that continues from state inherited from another driver.
-    pub(crate) fn inherited(cluster: Cluster, index: u64, state: [u8; 32]) -> Self {
+    pub(crate) fn inherited(cluster: Signers, index: u64, state: [u8; 32]) -> Self {
         let mut chain = Self::new(cluster);
         chain.before = index;
         chain.previous = chain.validators.chain().origin(index, &state);
@@ -133,7 +133,7 @@ impl Chain {
 
     /// Returns heights 1 to 14, in which validators join, leave and rotate a key.
     pub(crate) fn example() -> Self {
-        let mut chain = Self::new(Cluster::new(
+        let mut chain = Self::new(Signers::new(
             7,
             Scheme::Ed25519,
             quorate_certificate::FaultModel::Byzantine,

@@ -9,7 +9,7 @@ use quorate_certificate::{
     Validator, ValidatorSet, VoteType, body_hash, vote_bytes,
 };
 
-pub(crate) struct Cluster {
+pub(crate) struct Signers {
     pub(crate) genesis: Genesis,
     pub(crate) keys: Vec<(u64, SigningKey)>,
 }
@@ -28,7 +28,7 @@ pub(crate) fn validator(node: u64, power: u64, key: &SigningKey) -> Validator {
     Validator { node, power, key: key.public().clone() }
 }
 
-impl Cluster {
+impl Signers {
     /// Creates the cluster `id` with nodes 1 to `count`, each with power 1.
     pub(crate) fn new(id: u8, scheme: Scheme, fault_model: FaultModel, count: u8) -> Self {
         let keys: Vec<_> = (1..=count).map(|node| (u64::from(node), key(scheme, node))).collect();
