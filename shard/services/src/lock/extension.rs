@@ -161,6 +161,6 @@ impl Extension for LockExtension {
     }
 
     fn check_row(&self, table: u8, key: &[u8], row: &[u8]) -> Result<(), String> {
-        row::check(table, key, row)
+        row::check(table, key, row).map_err(|error| error.to_string())
     }
 }

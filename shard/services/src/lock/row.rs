@@ -167,38 +167,59 @@ pub(crate) fn lease_intent_key(id: u64) -> Vec<u8> {
     [&[LEASES][..], &id.to_be_bytes()].concat()
 }
 
+/// Why a row from a checkpoint is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RowError {
+    #[error("it does not hold the counters of locks")]
+    Counters,
+    #[error("its key is not the id of a lease")]
+    LeaseKey,
+    #[error("its key refers to no holder or waiter")]
+    ClaimKey,
+    #[error("its key has no length prefix")]
+    NoLengthPrefix,
+    #[error("its key has no queue position")]
+    NoQueuePosition,
+    #[error("its key does not match its length prefix")]
+    LengthMismatch,
+    #[error("the lock's name is not valid UTF-8")]
+    NameNotUtf8,
+    /// The row cannot be decoded, or holds a value that an operation would be refused for.
+    #[error(transparent)]
+    Content(#[from] Refusal),
+}
+
 /// Validates a row from a checkpoint.
-pub(crate) fn check(table: u8, key: &[u8], row: &[u8]) -> Result<(), String> {
+pub(crate) fn check(table: u8, key: &[u8], row: &[u8]) -> Result<(), RowError> {
     match table {
         COUNTERS if key.is_empty() && Counters::decode(row).is_some() => Ok(()),
-        COUNTERS => Err("it does not hold the counters of locks".into()),
+        COUNTERS => Err(RowError::Counters),
         LEASES if key.len() == size_of::<u64>() => {
-            envelope::decode_body(row).and_then(check_lease).map_err(|refusal| refusal.to_string())
+            envelope::decode_body(row).and_then(check_lease).map_err(RowError::Content)
         }
-        LEASES => Err("its key is not the id of a lease".into()),
+        LEASES => Err(RowError::LeaseKey),
         CLAIMS if claimed(key).is_some() => Ok(()),
-        CLAIMS => Err("its key refers to no holder or waiter".into()),
-        INTENTS => envelope::decode_body::<u64>(row).map(drop).map_err(|error| error.to_string()),
+        CLAIMS => Err(RowError::ClaimKey),
+        INTENTS => envelope::decode_body::<u64>(row).map(drop).map_err(RowError::Content),
         _ => check_holder_or_waiter(table, key, row),
     }
 }
 
-fn check_holder_or_waiter(table: u8, key: &[u8], row: &[u8]) -> Result<(), String> {
+fn check_holder_or_waiter(table: u8, key: &[u8], row: &[u8]) -> Result<(), RowError> {
     let (name, holder, metadata) = if table == LOCKS {
-        let row = envelope::decode_body::<Held<'_>>(row).map_err(|error| error.to_string())?;
+        let row = envelope::decode_body::<Held<'_>>(row)?;
         (key, row.holder, row.metadata)
     } else {
-        let row = envelope::decode_body::<Waiting<'_>>(row).map_err(|error| error.to_string())?;
-        let (length, rest) = key.split_first_chunk().ok_or("its key has no length prefix")?;
-        let name =
-            rest.split_last_chunk::<SUFFIX_BYTES>().ok_or("its key has no queue position")?.0;
+        let row = envelope::decode_body::<Waiting<'_>>(row)?;
+        let (length, rest) = key.split_first_chunk().ok_or(RowError::NoLengthPrefix)?;
+        let name = rest.split_last_chunk::<SUFFIX_BYTES>().ok_or(RowError::NoQueuePosition)?.0;
         if usize::from(u16::from_be_bytes(*length)) != name.len() {
-            return Err("its key does not match its length prefix".into());
+            return Err(RowError::LengthMismatch);
         }
         (name, row.holder, row.metadata)
     };
-    let name = std::str::from_utf8(name).map_err(|_| "the lock's name is not valid UTF-8")?;
-    check_names(name, holder, metadata).map_err(|refusal| refusal.to_string())
+    let name = std::str::from_utf8(name).map_err(|_| RowError::NameNotUtf8)?;
+    check_names(name, holder, metadata).map_err(RowError::Content)
 }
 
 /// Validates a lock name, a holder name and metadata.
