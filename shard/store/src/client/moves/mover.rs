@@ -107,7 +107,7 @@ impl Mover<'_> {
     /// Checks everything that can be known before writes have to wait.
     async fn prepare(&self, source: &SourceGroup, to: GroupId) -> Result<(), MoveError> {
         let status = self.status();
-        check_members(&status, source.group, to).map_err(|reason| self.refused(to, reason))?;
+        self.check_members(&status, source.group, to)?;
         if to.number() as usize >= status.home_groups().len() {
             // An added group starts without a policy.
             Access::new(self.kv.clone()).sync(self.within).await?;
@@ -241,6 +241,26 @@ impl Mover<'_> {
         self.kv.session().backend().status()
     }
 
+    /// Checks that the namespace would be as safe in `to` as it is in `from`.
+    fn check_members(&self, status: &Status, from: GroupId, to: GroupId) -> Result<(), MoveError> {
+        let refuse = |reason| Err(self.refused(to, reason));
+        let group = |group: GroupId| status.groups.get(group.number() as usize);
+        let (Some(source), Some(target)) = (group(from), group(to)) else {
+            return refuse(format!(
+                "{} has no such group, but {} groups from g0 on; add one with shard.added_groups",
+                status.node,
+                status.groups.len()
+            ));
+        };
+        if !target.has_joined() {
+            return refuse(target.reason.as_deref().unwrap_or("it has not been founded").into());
+        }
+        match source.members.iter().find(|member| !target.members.contains(member)) {
+            Some(member) => refuse(format!("{member} votes in {from} but not there; add it again")),
+            None => Ok(()),
+        }
+    }
+
     fn refused(&self, to: GroupId, reason: String) -> MoveError {
         MoveError::Refused { shard: self.shard.clone(), to, reason }
     }
@@ -258,24 +278,5 @@ impl Mover<'_> {
 
     fn inconsistent(&self) -> MoveError {
         MoveError::Inconsistent { shard: self.shard.clone() }
-    }
-}
-
-/// Checks that the namespace would be as safe in `to` as it is in `from`.
-fn check_members(status: &Status, from: GroupId, to: GroupId) -> Result<(), String> {
-    let group = |group: GroupId| status.groups.get(group.number() as usize);
-    let (Some(source), Some(target)) = (group(from), group(to)) else {
-        return Err(format!(
-            "{} has no such group, but {} groups from g0 on; add one with shard.added_groups",
-            status.node,
-            status.groups.len()
-        ));
-    };
-    if !target.has_joined() {
-        return Err(target.reason.clone().unwrap_or_else(|| "it has not been founded".into()));
-    }
-    match source.members.iter().find(|member| !target.members.contains(member)) {
-        Some(member) => Err(format!("{member} votes in {from} but not there; add it again")),
-        None => Ok(()),
     }
 }
