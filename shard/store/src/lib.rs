@@ -164,7 +164,7 @@ pub use group::state_limit::StateLimit;
 pub use kv::Kv;
 pub use limits::Limits;
 pub use machine::ShardMachine;
-pub use machine::guards::Guards;
+pub use machine::guards::{ForeignFrame, Guards};
 pub use machine::outcome::Outcome;
 pub use rows::row::RowView;
 pub use rows::table::Table;

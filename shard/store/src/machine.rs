@@ -483,14 +483,18 @@ impl StateMachine for ShardMachine {
     fn knows(&self, frame: &Frame) -> Result<(), String> {
         let frame = &*access::without_principal(frame);
         if access::is_change(&frame.payload) {
-            return self.access.knows(&frame.payload);
+            return self.access.knows(&frame.payload).map_err(|error| error.to_string());
         }
         match self.extensions.of_op(&frame.payload) {
             Ok((extension, kind, _)) if !extension.knows(kind) => {
                 return Err(Refusal::UnknownKind { kind }.to_string());
             }
             Ok((_, kind, body)) if TYPE_KINDS.contains(&kind) => {
-                return self.shards.types.check_known(&self.types, kind, body);
+                return self
+                    .shards
+                    .types
+                    .check_known(&self.types, kind, body)
+                    .map_err(|error| error.to_string());
             }
             Err(_) if is_move(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
             Err(unknown @ Refusal::UnknownKind { .. }) => return Err(unknown.to_string()),
@@ -506,7 +510,9 @@ impl StateMachine for ShardMachine {
             Ok(_) | Err(_) => {}
         }
         match RuleBook::version_of(frame) {
-            Some(Ok(version)) => self.extensions.rules.check_version(version),
+            Some(Ok(version)) => {
+                self.extensions.rules.check_version(version).map_err(|error| error.to_string())
+            }
             Some(Err(_)) | None => Ok(()),
         }
     }
@@ -551,6 +557,7 @@ impl StateMachine for ShardMachine {
     fn admits(&self, frame: &Frame, _protocol: u8) -> Result<(), String> {
         let operation = (&frame.shard, access::operation_of(&frame.payload));
         admission::check(self.shards.registry(), &self.types.group, operation)
+            .map_err(|error| error.to_string())
     }
 
     fn is_essential(&self, frame: &Frame) -> bool {
@@ -611,6 +618,7 @@ impl StateMachine for ShardMachine {
 
     fn check_timeline(&self, timeline: &Timeline) -> Result<(), String> {
         fork::check(&self.world, timeline, &self.extensions.jump_clock)
+            .map_err(|error| error.to_string())
     }
 
     fn begin_timeline(&mut self, timeline: &Timeline) {

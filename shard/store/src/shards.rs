@@ -119,7 +119,7 @@ impl Shards {
         if let Ok((wire::NAMESPACES, body)) = envelope::open_op(query) {
             return Ok(self.answer_of_group(shard, |world| {
                 let (name, after): (_, Option<ShardKey>) = envelope::decode_body(body)?;
-                let name = self.registry().get(name).map_err(Refusal::malformed)?.name;
+                let name = self.registry().get(name)?.name;
                 Ok(envelope::encode_answer(&world.types().namespaces(
                     name,
                     after.as_ref(),
@@ -165,7 +165,7 @@ impl Shards {
                 }
                 false => extension.query(kind, body, view, &mut answer),
             });
-            answered.map_err(|panic| Refusal::failed_query(&panic))??;
+            answered.map_err(|panic| Refusal::failed_query(&panic.to_string()))??;
             Ok(Bytes::from(answer))
         };
         let answer = world.read_or_empty(shard, answer)?;
@@ -188,7 +188,7 @@ impl Shards {
     /// Answers the query [`OUTBOXES`](wire::OUTBOXES).
     fn outboxes(&self, body: &[u8]) -> Result<Vec<ShardKey>, Refusal> {
         let (name, after): (_, Option<ShardKey>) = envelope::decode_body(body)?;
-        let wanted = (self.registry().get(name).map_err(Refusal::malformed)?.name, after.as_ref());
+        let wanted = (self.registry().get(name)?.name, after.as_ref());
         let mut found = Vec::new();
         for (world, _) in self.worlds_with_hold().filter(|(_, is_held)| !is_held) {
             world.types().list_outboxes(wanted, PAGE_KEYS_MAX, &mut found);
@@ -610,7 +610,7 @@ impl ShardsInternals for Shards {
 
     fn unstorable_values(&self) -> Vec<String> {
         let of_world = |world: &Arc<World>| world.types().unstorable().clone().into_values();
-        self.worlds().iter().flat_map(of_world).collect()
+        self.worlds().iter().flat_map(of_world).map(|value| value.to_string()).collect()
     }
 
     fn oversized_values(&self) -> Option<String> {

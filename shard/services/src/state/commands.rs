@@ -55,7 +55,7 @@ pub struct Commands<C> {
     batch: VecDeque<AppliedCommand<Bytes>>,
     /// Follows the last command that was returned.
     cursor: Cursor,
-    decode: fn(&[u8]) -> Result<C, String>,
+    decode: fn(&[u8]) -> Result<C, wire::DecodeError>,
     /// Set if the namespace could move.
     place: Option<Place>,
     /// Ends with a warning.
@@ -133,13 +133,13 @@ impl<C> Commands<C> {
             }
         }
         // The command stays in the batch during the check, in case the caller cancels.
-        let mut checked = Ok(());
+        let mut lacking = None;
         if let (Some(check), Some(next)) = (&self.check, self.batch.front())
             && let Ok(Some(field)) = wire::ignored_field(check.codec, &next.command)
         {
             let problem = format!("this program lacks its field `{}`", field.escape_debug());
             if let Some(is_outdated) = &check.is_outdated {
-                checked = if is_outdated(&next.namespace).await? { Err(problem) } else { Ok(()) };
+                lacking = is_outdated(&next.namespace).await?.then_some(problem);
             } else {
                 tracing::warn!("the command at {} is read in part: {problem}", next.position);
                 self.check = None;
@@ -148,12 +148,16 @@ impl<C> Commands<C> {
         let AppliedCommand { position, namespace, command } =
             self.batch.pop_front().expect("the batch is not empty");
         self.cursor.advance(position);
-        let command = checked.and_then(|()| (self.decode)(&command)).map_err(|problem| {
+        let undecodable = |problem: &dyn fmt::Display| {
             let advice = "is it from another version of the program?";
             let problem =
                 format!("the command at {position} cannot be decoded: {problem}; {advice}");
             Error::new(ErrorKind::Invalid, problem)
-        })?;
+        };
+        if let Some(problem) = lacking {
+            return Err(undecodable(&problem));
+        }
+        let command = (self.decode)(&command).map_err(|error| undecodable(&error))?;
         Ok(AppliedCommand { position, namespace, command })
     }
 

@@ -20,8 +20,13 @@ use crate::moves::action::is_move;
 use crate::{Refusal, envelope, legacy};
 
 /// Why a program refuses a policy with keys. This is never replicated.
-const NO_VERIFIER: &str = "the access policy has signing keys, but this program cannot verify \
-    signatures; build it with the feature `quorum`";
+/// The policy needs signature checks, which this program lacks.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the access policy has signing keys, but this program cannot verify signatures; build it with \
+     the feature `quorum`"
+)]
+pub(crate) struct NoVerifier;
 
 /// A group's copy of the policy, and the use of its rates.
 ///
@@ -88,7 +93,7 @@ impl AccessState {
     /// Sets the verifier of a restored state.
     pub(crate) fn set_verifier(&mut self, verifier: Option<Verifier>) -> Result<(), RestoreError> {
         if verifier.is_none() && self.policy.has_keys() {
-            return Err(RestoreError::new(NO_VERIFIER));
+            return Err(RestoreError::new(NoVerifier.to_string()));
         }
         self.signatures.verifier = verifier;
         Ok(())
@@ -99,9 +104,9 @@ impl AccessState {
     }
 
     /// Checks that this program can enforce the policy that `change` installs.
-    pub(crate) fn knows(&self, change: &[u8]) -> Result<(), String> {
+    pub(crate) fn knows(&self, change: &[u8]) -> Result<(), NoVerifier> {
         if self.verifier().is_none() && Change::has_keys(change) {
-            return Err(NO_VERIFIER.into());
+            return Err(NoVerifier);
         }
         Ok(())
     }

@@ -186,7 +186,7 @@ impl Kv {
         options: ReadOptions,
     ) -> Result<Vec<TypeStatus>, KvReadError> {
         let encoded: Bytes = self.ask(shard, wire::TYPES, &(), options).await?;
-        wire::decode(&encoded).map_err(|problem| KvReadError::Answer { problem })
+        wire::decode(&encoded).map_err(|error| KvReadError::Answer { problem: error.to_string() })
     }
 }
 

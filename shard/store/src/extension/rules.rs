@@ -56,6 +56,23 @@ pub(crate) fn read_answer(answer: &[u8]) -> Option<u64> {
     answer.try_into().ok().map(u64::from_le_bytes)
 }
 
+/// A version of the rules that this program has not registered.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "rules version {version} is not registered in this program, which has: {}; register it on all \
+     nodes first",
+    list(.known)
+)]
+pub(crate) struct UnregisteredRules {
+    version: u32,
+    known: Vec<u32>,
+}
+
+fn list(versions: &[u32]) -> String {
+    let versions: Vec<_> = versions.iter().map(u32::to_string).collect();
+    if versions.is_empty() { "none".into() } else { versions.join(", ") }
+}
+
 /// The registered rules, and the extension that stores the active version.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RuleBook {
@@ -84,16 +101,11 @@ impl RuleBook {
 
     /// Checks that `version` is registered. The error lists this program's versions, so it is only
     /// for the caller and must never be replicated.
-    pub(crate) fn check_version(&self, version: u32) -> Result<(), String> {
+    pub(crate) fn check_version(&self, version: u32) -> Result<(), UnregisteredRules> {
         if version == 0 || self.versions.contains_key(&version) {
             return Ok(());
         }
-        let known: Vec<_> = self.versions.keys().map(u32::to_string).collect();
-        let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-        Err(format!(
-            "rules version {version} is not registered in this program, which has: {known}; \
-             register it on all nodes first"
-        ))
+        Err(UnregisteredRules { version, known: self.versions.keys().copied().collect() })
     }
 
     /// Checks a frame against the active rules.

@@ -28,14 +28,24 @@ const COARSE_TICK_MICROS: u64 = 20;
 /// for further revisions below 10^14.
 const COARSE_MAX: u64 = 90_000_000_000_000;
 
+/// The revisions of a group are beyond the range of the coarse clock.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the data has reached revision {highest}, and revisions must never fall; omit --short-revisions"
+)]
+pub(crate) struct RevisionTooHigh {
+    highest: u64,
+}
+
 /// Refuses a jump whose revisions would have too many digits.
-pub(crate) fn check(world: &World, timeline: &Timeline, clock: &JumpClock) -> Result<(), String> {
+pub(crate) fn check(
+    world: &World,
+    timeline: &Timeline,
+    clock: &JumpClock,
+) -> Result<(), RevisionTooHigh> {
     let highest = highest(world);
     if clock.is_coarse && floor_above(highest, timeline, clock) > COARSE_MAX {
-        return Err(format!(
-            "the data has reached revision {highest}, and revisions must never fall; omit \
-             --short-revisions"
-        ));
+        return Err(RevisionTooHigh { highest });
     }
     Ok(())
 }

@@ -37,6 +37,27 @@ fn is_probe(operation: &[u8]) -> bool {
     operation == Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode()
 }
 
+/// A frame that is neither a command of the database nor an operation of its [`Guards`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ForeignFrame {
+    /// The frame is an operation of the built-in store.
+    #[error(
+        "this cluster runs a custom state machine, the database `{database}`, and has no keys, \
+         locks or events; use its application's own client"
+    )]
+    BuiltIn {
+        /// The name of this node's database.
+        database: &'static str,
+    },
+    /// The frame has an unknown format, such as that of another database.
+    #[error("this is no command for `{database}`, the database of this node")]
+    Unknown {
+        /// The name of this node's database.
+        database: &'static str,
+    },
+}
+
 /// The access rules, idempotency keys and active version of one group's database.
 #[derive(Debug)]
 pub struct Guards {
@@ -74,7 +95,7 @@ impl Guards {
     /// # Errors
     ///
     /// The frame is neither a command of this database nor an operation of the guards.
-    pub fn command_in<'a>(&self, frame: &'a Frame) -> Result<Option<&'a [u8]>, String> {
+    pub fn command_in<'a>(&self, frame: &'a Frame) -> Result<Option<&'a [u8]>, ForeignFrame> {
         let (name, operation) = (self.name, operation_of(&frame.payload));
         if let Some([0, body @ ..]) = operation.strip_prefix(name.as_bytes()) {
             return Ok(Some(body));
@@ -82,11 +103,8 @@ impl Guards {
         match envelope::open_op(operation) {
             Ok((ANNOUNCE | ANNOUNCE_SHAPES | DEFINE, _)) => Ok(None),
             Ok(_) if access::is_change(operation) || is_probe(operation) => Ok(None),
-            Ok(_) => Err(format!(
-                "this cluster runs a custom state machine, the database `{name}`, and has no keys, \
-                 locks or events; use its application's own client"
-            )),
-            Err(_) => Err(format!("this is no command for `{name}`, the database of this node")),
+            Ok(_) => Err(ForeignFrame::BuiltIn { database: name }),
+            Err(_) => Err(ForeignFrame::Unknown { database: name }),
         }
     }
 
@@ -103,6 +121,7 @@ impl Guards {
     pub fn knows(&self, frame: &Frame) -> Result<(), String> {
         let Ok(Some(command)) = self.command_in(frame) else { return self.machine.knows(frame) };
         crate::state::hidden_fields::check(self.own(), &self.machine.types, command)
+            .map_err(|error| error.to_string())
     }
 
     /// As [`StateMachine::validate`].
@@ -114,7 +133,9 @@ impl Guards {
 
     /// As [`StateMachine::admits`].
     pub fn admits(&self, frame: &Frame) -> Result<(), String> {
-        let Some(command) = self.command_in(frame)? else { return Ok(()) };
+        let Some(command) = self.command_in(frame).map_err(|error| error.to_string())? else {
+            return Ok(());
+        };
         let own = self.own();
         if own.version() > 1 && self.version(command).map_err(|it| it.to_string())?.is_none() {
             return Err(format!(
@@ -122,6 +143,7 @@ impl Guards {
             ));
         }
         admission::check_command(own, &self.machine.types.group, command)
+            .map_err(|error| error.to_string())
     }
 
     /// Applies a batch, and passes its commands to `run`.

@@ -6,30 +6,59 @@
 use quorate_replicator::ShardKey;
 use quorate_replicator::support::frozen_text::NOT_ACTIVE;
 
-use super::catalog::{Definition, GroupTypes};
+use super::catalog::{Definition, GroupTypes, Unstorable};
+use super::encoding::error::DecodeError;
 use super::fields::{Fields, TRIALS_MAX, Without, is_blank, places};
+use super::incompatible::UnknownType;
 use super::registry::{Registry, Type};
-use super::request::check_received;
-use super::schema::Schema;
+use super::request::{FieldCheckError, check_received};
+use super::schema::{Mismatch, Schema};
 use super::wire::{ACTIVATE, COMMAND, COMPLETE_EFFECT, read_command};
 use crate::envelope::{decode_body, open_op};
+
+/// Why a node keeps an operation out of the log.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdmissionError {
+    #[error(transparent)]
+    UnknownType(#[from] UnknownType),
+    #[error(
+        "this activation would skip the migration of type `{name}`; upgrade the operator's program"
+    )]
+    SkipsMigration { name: &'static str },
+    #[error("{0}; correct the program, or remove the value")]
+    Unstorable(#[source] Box<Unstorable>),
+    #[error(transparent)]
+    Fields(#[from] FieldCheckError),
+    #[error("{NOT_ACTIVE}not all members have announced {part} in the commands of type `{name}`")]
+    Unannounced { name: &'static str, part: UnknownPart },
+}
+
+/// A part of a command that members with the active version of the type may not know.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnknownPart {
+    #[error("the additions of version {0}")]
+    Version(u32),
+    #[error("the field `{name:.128}`")]
+    Field { name: String },
+    #[error(transparent)]
+    Schema(#[from] Mismatch),
+    #[error(transparent)]
+    Malformed(#[from] DecodeError),
+}
 
 /// Checks an operation on `namespace`. A malformed one is refused when it is applied.
 pub(crate) fn check(
     registry: &Registry,
     types: &GroupTypes,
     (namespace, operation): (&ShardKey, &[u8]),
-) -> Result<(), String> {
+) -> Result<(), AdmissionError> {
     match open_op(operation) {
         Ok((ACTIVATE, body)) => {
             let Ok((name, Definition { version, .. })) = decode_body(body) else { return Ok(()) };
             let active = types.catalog().active.get(name).map(|active| active.version);
             let own = registry.get(name)?;
             if active.is_some_and(|active| own.migrates(active, version)) {
-                return Err(format!(
-                    "this activation would skip the migration of type `{name}`; upgrade the \
-                     operator's program"
-                ));
+                return Err(AdmissionError::SkipsMigration { name: own.name });
             }
             Ok(())
         }
@@ -37,7 +66,7 @@ pub(crate) fn check(
             let Some((name, command)) = read_command(kind, body) else { return Ok(()) };
             let own = registry.get(name)?;
             if let Some(problem) = types.why_unstorable(namespace, own.name) {
-                return Err(format!("{problem}; correct the program, or remove the value"));
+                return Err(AdmissionError::Unstorable(Box::new(problem)));
             }
             check_command(own, types, command)
         }
@@ -46,26 +75,25 @@ pub(crate) fn check(
 }
 
 /// Checks that all members read an encoded command alike.
-pub(crate) fn check_command(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), String> {
+pub(crate) fn check_command(
+    own: &Type,
+    types: &GroupTypes,
+    command: &[u8],
+) -> Result<(), AdmissionError> {
     check_received(own.codecs.command, command)?;
-    check_others(own, types, command).map_err(|what| {
-        let name = own.name;
-        format!(
-            "{NOT_ACTIVE}not all members have announced {what} in the commands of type `{name}`"
-        )
-    })
+    check_others(own, types, command)
+        .map_err(|part| AdmissionError::Unannounced { name: own.name, part })
 }
 
-/// Checks that members with the active version of the type can read the command. The error names a
-/// part of the command that they may not know.
-fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), String> {
+/// Checks that members with the active version of the type can read the command.
+fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), UnknownPart> {
     let (catalog, unknown) = (types.catalog(), Schema::default());
     let version = catalog.version(own.name);
     if version < own.version()
         && let Ok(since) = (own.since)(command)
         && since > version
     {
-        return Err(format!("the additions of version {since}"));
+        return Err(UnknownPart::Version(since));
     }
     let is_newer =
         catalog.active.get(own.name).is_some_and(|it| it.version < own.definition.version);
@@ -96,7 +124,7 @@ fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), St
             Without::Different => false,
         };
         if trial == 8 * TRIALS_MAX || !is_harmless() {
-            return Err(format!("the field `{name:.128}`"));
+            return Err(UnknownPart::Field { name: name.into() });
         }
     }
     Ok(())

@@ -13,6 +13,7 @@ use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use super::encoding::unstable::Unstable;
+use super::image_error::ImageError;
 use super::schema::Schema;
 use super::variants;
 use crate::envelope;
@@ -180,6 +181,15 @@ pub(crate) enum NotActive {
     Command { name: String },
 }
 
+/// A value that checkpoints cannot store.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{} cannot be stored: {:.500}", describe(.id), .cause.to_string())]
+pub(crate) struct Unstorable {
+    pub(super) id: ValueId,
+    #[source]
+    pub(super) cause: ImageError,
+}
+
 /// What one node holds of a type in a group.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
@@ -195,7 +205,7 @@ pub(crate) struct GroupTypes {
     /// The host stores the timeline, so the catalog does not.
     timeline: Mutex<TimelineId>,
     usage: Mutex<BTreeMap<&'static str, Usage>>,
-    unstorable: Mutex<BTreeMap<ValueId, String>>,
+    unstorable: Mutex<BTreeMap<ValueId, Unstorable>>,
     outboxes: Mutex<Outboxes>,
     large: Mutex<BTreeMap<ValueId, u64>>,
     /// Describes the first unstable encoding that was found. It is never cleared, because only a
@@ -217,8 +227,8 @@ impl GroupTypes {
         self.catalog.lock()
     }
 
-    /// Returns the values that keep this node from storing a checkpoint, each with a message.
-    pub(crate) fn unstorable(&self) -> MutexGuard<'_, BTreeMap<ValueId, String>> {
+    /// Returns the values that keep this node from storing a checkpoint, each with its cause.
+    pub(crate) fn unstorable(&self) -> MutexGuard<'_, BTreeMap<ValueId, Unstorable>> {
         self.unstorable.lock()
     }
 
@@ -299,7 +309,7 @@ impl GroupTypes {
         &self,
         namespace: &ShardKey,
         name: &'static str,
-    ) -> Option<String> {
+    ) -> Option<Unstorable> {
         let unstorable = Some(self.unstorable()).filter(|all| !all.is_empty())?;
         unstorable.get(&(namespace.clone(), name)).cloned()
     }

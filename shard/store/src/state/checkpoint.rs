@@ -7,13 +7,14 @@ use parking_lot::Mutex;
 use quorate_replicator::application::{Digests, Edit, Review};
 use quorate_replicator::{CheckpointPairs, GroupId, Pair, Position};
 
-use super::catalog::{Catalog, Definition, GroupTypes, Shape, ValueId};
+use super::catalog::{Catalog, Definition, GroupTypes, Shape, Unstorable, ValueId};
 use super::encoding::Encoding;
 use super::image::Sketch;
-use super::panics::{catching, on_deep_stack};
+use super::image_error::ImageError;
+use super::panics::{on_deep_stack, try_catching};
 use super::recent_steps::RecentSteps;
 use super::steps::Steps;
-use super::stored::{self, Stored};
+use super::stored::Stored;
 use super::unstored::Unstored;
 use crate::store::layout;
 use crate::store::shard::Shard;
@@ -45,7 +46,7 @@ pub(crate) struct TypesState {
 }
 
 /// A changed value with its sketch, with `None` if it was removed, or with its encoding error.
-type Change = (ValueId, Result<Option<Sketch>, String>);
+type Change = (ValueId, Result<Option<Sketch>, ImageError>);
 
 impl TypesState {
     pub(crate) fn new() -> Self {
@@ -114,7 +115,7 @@ impl TypesState {
         self.unstored.has_overflowed = false;
         let image = |(id, shard): (ValueId, Arc<Shard>)| {
             let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
-            let image = catching(|| state.values.sketch(id.1, self.marked).transpose()).flatten();
+            let image = try_catching(|| state.values.sketch(id.1, self.marked).transpose());
             (id, image)
         };
         let (mut changed, mut changes) = (std::mem::take(&mut self.changed), Vec::<Change>::new());
@@ -131,14 +132,14 @@ impl TypesState {
         let values = std::iter::once_with(move || {
             let (stored, mut pairs) = (&mut *stored.lock(), Vec::new());
             let mut store = |(id, image): Change| match image
-                .and_then(|it| catching(|| stored.update(&id, it, &group)).flatten())
+                .and_then(|sketch| try_catching(|| stored.update(&id, sketch, &group)))
             {
                 Ok(changed) => {
                     pairs.extend(changed);
                     group.unstorable().remove(&id);
                 }
-                Err(problem) => {
-                    let problem = stored::unstorable(&id, &problem);
+                Err(cause) => {
+                    let problem = Unstorable { id: id.clone(), cause };
                     group.unstorable().insert(id.clone(), problem.clone());
                     unstorable.insert(id, problem);
                 }
@@ -149,7 +150,7 @@ impl TypesState {
             review.get_or_init(|| match unstorable.pop_first() {
                 None => Ok(stored.digests(program)),
                 Some((_, problem)) if Arc::strong_count(&review) == 1 => panic!("{problem}"),
-                Some((_, problem)) => Err(problem),
+                Some((_, problem)) => Err(problem.to_string()),
             });
             pairs
         });

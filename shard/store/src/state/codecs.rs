@@ -6,9 +6,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::encoding::draft::Draft;
+use super::encoding::error::{DecodeError, EncodeError};
 use super::encoding::legacy::protocol_5;
 use super::encoding::unstable::Unstable;
-use super::encoding::writer::{Error, Writer, Written};
+use super::encoding::writer::{Writer, Written};
 use super::encoding::{Encoding, decode, decode_request};
 use super::panics::catching;
 
@@ -30,15 +31,27 @@ pub struct Codecs {
     pub queries: BTreeMap<&'static str, (Codec, Codec)>,
 }
 
+/// Why [`Codec::encode`] has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CodecError {
+    /// The source does not hold the type.
+    #[error(transparent)]
+    Source(#[from] erased_serde::Error),
+    /// The value from the source cannot be encoded.
+    #[error("it {0}")]
+    Encode(#[from] EncodeError),
+}
+
 type ErasedDeserializer<'a, 'de> = &'a mut dyn erased_serde::Deserializer<'de>;
 type Decoded = Box<dyn erased_serde::Serialize>;
 
 /// The conversions of one Rust type.
 #[derive(Clone, Copy, Debug)]
 pub struct Codec {
-    encode: fn(ErasedDeserializer<'_, '_>) -> Result<Vec<u8>, String>,
-    decode: fn(&[u8]) -> Result<Decoded, String>,
-    convert: fn(&[u8], Encoding) -> Result<Vec<u8>, String>,
+    encode: fn(ErasedDeserializer<'_, '_>) -> Result<Vec<u8>, CodecError>,
+    decode: fn(&[u8]) -> Result<Decoded, DecodeError>,
+    convert: fn(&[u8], Encoding) -> Option<Vec<u8>>,
     pub(super) echo: fn(&[u8], &mut Writer) -> Written,
 }
 
@@ -47,30 +60,29 @@ impl Codec {
     pub fn of<T: Serialize + DeserializeOwned + 'static>() -> Self {
         Self {
             encode: |source| {
-                let value = erased_serde::deserialize::<T>(source).map_err(|it| it.to_string())?;
-                Encoding::Marked.encode(&value).map_err(|problem| format!("it {problem}"))
+                let value = erased_serde::deserialize::<T>(source)?;
+                Ok(Encoding::Marked.encode(&value)?)
             },
             decode: |bytes| Ok(Box::new(decode::<T>(bytes)?)),
-            convert: |bytes, encoding| encoding.encode(&decode_request::<T>(bytes)?),
+            convert: |bytes, encoding| encoding.encode(&decode_request::<T>(bytes).ok()?).ok(),
             echo: echo_request::<T>,
         }
     }
 
-    /// Decodes a request, and encodes it again.
-    pub(super) fn convert(self, request: &[u8], to: Encoding) -> Result<Vec<u8>, String> {
+    /// Decodes a request, and encodes it again. Returns `None` if either step fails.
+    pub(super) fn convert(self, request: &[u8], to: Encoding) -> Option<Vec<u8>> {
         (self.convert)(request, to)
     }
 
     /// Like [`convert`](Self::convert) to the marked encoding, but takes no time for sorting.
-    pub(super) fn draft(self, request: &[u8]) -> Result<Draft, String> {
+    pub(super) fn draft(self, request: &[u8]) -> Result<Draft, EncodeError> {
         Draft::write(usize::MAX, |writer| (self.echo)(request, writer))
-            .map_err(|it| format!("it {it}"))
     }
 
     /// Returns a part of `bytes` whose order changes by chance.
     #[cold]
     pub(super) fn find_unstable(self, bytes: &[u8]) -> Option<Unstable> {
-        let draft = catching(|| self.draft(bytes)).flatten().ok()?;
+        let draft = catching(|| self.draft(bytes)).ok()?.ok()?;
         // Decode a large reply only once, because commands wait meanwhile. It probably has a large
         // hash table if it has any, and one decoding reveals that.
         let decodings = if bytes.len() < 4 << 10 { SAMPLE_DECODINGS } else { 1 };
@@ -89,7 +101,7 @@ impl Codec {
     /// # Errors
     ///
     /// `source` does not hold the type.
-    pub fn encode<'de>(self, source: impl serde::Deserializer<'de>) -> Result<Vec<u8>, String> {
+    pub fn encode<'de>(self, source: impl serde::Deserializer<'de>) -> Result<Vec<u8>, CodecError> {
         (self.encode)(&mut <dyn erased_serde::Deserializer<'_>>::erase(source))
     }
 
@@ -98,13 +110,13 @@ impl Codec {
     /// # Errors
     ///
     /// `bytes` does not hold the type.
-    pub fn decode(self, bytes: &[u8]) -> Result<impl Serialize + use<>, String> {
+    pub fn decode(self, bytes: &[u8]) -> Result<impl Serialize + use<>, DecodeError> {
         (self.decode)(bytes)
     }
 }
 
 fn echo_request<T: Serialize + DeserializeOwned>(bytes: &[u8], writer: &mut Writer) -> Written {
-    writer.value(&decode_request::<T>(bytes).map_err(Error::Undecodable)?)
+    writer.value(&decode_request::<T>(bytes).map_err(EncodeError::Undecodable)?)
 }
 
 /// Encodes an effect or a default value to bytes that are equal on all nodes. Fails if decoding

@@ -10,6 +10,7 @@
 
 pub(super) mod difference;
 pub(super) mod draft;
+pub(super) mod error;
 pub(super) mod findings;
 mod known_types;
 pub(super) mod legacy;
@@ -26,6 +27,7 @@ use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use self::draft::{Draft, Echo};
+use self::error::{DecodeError, EncodeError};
 use self::legacy::{protocol_4, protocol_5};
 use self::writer::{Writer, Written};
 use crate::envelope;
@@ -70,7 +72,10 @@ impl Encoding {
     ///
     /// The value's `Serialize` fails, or it is nested too deep. The error text lacks a subject,
     /// which the caller puts in front.
-    pub fn encode<T: Serialize + DeserializeOwned>(self, value: &T) -> Result<Vec<u8>, String> {
+    pub fn encode<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+    ) -> Result<Vec<u8>, EncodeError> {
         self.encode_with(value, usize::MAX, &echo::<T>)
     }
 
@@ -79,7 +84,7 @@ impl Encoding {
     /// # Errors
     ///
     /// As `encode`, or the value is too large.
-    pub fn encode_limited<T>(self, value: &T) -> Result<Vec<u8>, String>
+    pub fn encode_limited<T>(self, value: &T) -> Result<Vec<u8>, EncodeError>
     where
         T: Serialize + DeserializeOwned,
     {
@@ -95,12 +100,12 @@ impl Encoding {
     pub fn encode_answer<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, EncodeError> {
         if self != Self::Marked {
             return self.encode_limited(value);
         }
         let draft = Draft::write(REPLY_BYTES_MAX, |writer| writer.value(value));
-        draft.and_then(|it| it.unsorted(&echo::<T>)).map_err(|error| error.to_string())
+        draft.and_then(|it| it.unsorted(&echo::<T>))
     }
 
     /// Encodes the answer to a read. Sorting hash tables can be slow, so they are sorted only if
@@ -109,7 +114,7 @@ impl Encoding {
         self,
         value: &T,
         is_compared: bool,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, EncodeError> {
         if is_compared { self.encode_limited(value) } else { self.encode_answer(value) }
     }
 
@@ -118,22 +123,21 @@ impl Encoding {
         value: &impl Serialize,
         bytes_max: usize,
         echo: Echo<'_>,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, EncodeError> {
         let write = |writer: &mut Writer| writer.value(value);
-        let encoded = match self {
+        match self {
             Self::Plain => protocol_4::encode(value, bytes_max),
             Self::Marked => Draft::write(bytes_max, write).and_then(|it| it.canonical(echo)),
             Self::Guessed => {
                 protocol_5::write(&|| Writer::new(bytes_max), &write, echo).map(|it| it.bytes)
             }
-        };
-        encoded.map_err(|error| error.to_string())
+        }
     }
 }
 
 /// The [`Echo`] of a type.
 pub(super) fn echo<T: Serialize + DeserializeOwned>(bytes: &[u8], writer: &mut Writer) -> Written {
-    writer.value(&decode::<T>(bytes).map_err(writer::Error::Undecodable)?)
+    writer.value(&decode::<T>(bytes).map_err(EncodeError::Undecodable)?)
 }
 
 /// Decodes what a node has encoded, in either encoding.
@@ -141,20 +145,21 @@ pub(super) fn echo<T: Serialize + DeserializeOwned>(bytes: &[u8], writer: &mut W
 /// # Errors
 ///
 /// `bytes` does not hold a `T`.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_nested(bytes, ANSWER_DEPTH_MAX)
 }
 
-pub(super) fn decode_nested<T: DeserializeOwned>(bytes: &[u8], depth: usize) -> Result<T, String> {
+pub(super) fn decode_nested<T: DeserializeOwned>(
+    bytes: &[u8],
+    depth: usize,
+) -> Result<T, DecodeError> {
     let decoded = match bytes {
         [MARK, marked @ ..] => decode_marked(marked, depth),
         plain => msgpack::decode_first(plain, depth + 1),
     };
     decoded.map_err(|error| match error {
-        rmp_serde::decode::Error::DepthLimitExceeded => {
-            format!("it is nested deeper than {depth} levels")
-        }
-        error => error.to_string(),
+        rmp_serde::decode::Error::DepthLimitExceeded => DecodeError::TooDeep { depth_max: depth },
+        error => error.into(),
     })
 }
 
@@ -163,14 +168,14 @@ pub(super) fn decode_nested<T: DeserializeOwned>(bytes: &[u8], depth: usize) -> 
 /// # Errors
 ///
 /// As [`decode`], or the nesting is too deep.
-pub fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     // The plain decoder does not limit the depth of enums, so a recursive one could overflow the
     // stack. Each level takes at least one byte.
     if Encoding::of(bytes) == Encoding::Plain
         && bytes.len() > REQUEST_DEPTH_MAX
         && envelope::decode_nested::<IgnoredAny>(bytes, REQUEST_DEPTH_MAX + 1).is_err()
     {
-        return Err(format!("it is malformed, or nested deeper than {REQUEST_DEPTH_MAX} levels"));
+        return Err(DecodeError::MalformedRequest);
     }
     decode_nested(bytes, REQUEST_DEPTH_MAX)
 }

@@ -2,15 +2,18 @@
 
 use std::ops::RangeInclusive;
 
-use super::catalog::{Definition, GroupTypes, NotActive};
+use super::catalog::{Definition, GroupTypes, NotActive, Shape};
 use super::checkpoint::TypesState;
+use super::encoding::error::DecodeError;
+use super::hidden_fields::{self, HiddenField};
+use super::incompatible::{Incompatible, UnknownType};
+use super::outbox;
 use super::registry::Registry;
 use super::row::{self, TABLE};
 use super::wire::{
     self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT,
     EFFECTS_DONE, RELEASE_EFFECTS, REMOVE,
 };
-use super::{hidden_fields, outbox};
 use crate::access::Permission;
 use crate::envelope::{self, decode_body, write_body};
 use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
@@ -20,6 +23,23 @@ use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
 #[derive(Debug, Default)]
 pub(crate) struct TypesExtension(pub(crate) Registry);
 
+/// Why this program cannot apply an operation as the other members do.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnknownOperation {
+    #[error("{0}, at least until a checkpoint covers its last command")]
+    Type(#[from] UnknownType),
+    #[error(
+        "the command cannot be decoded as one of type `{name}`: {:.160}; is it from another \
+         version of the program?",
+        .source.to_string()
+    )]
+    Command { name: &'static str, source: DecodeError },
+    #[error(transparent)]
+    Field(#[from] HiddenField),
+    #[error(transparent)]
+    Definition(Box<Incompatible>),
+}
+
 impl TypesExtension {
     /// Checks that this program can apply an operation as the other members do.
     pub(crate) fn check_known(
@@ -27,29 +47,25 @@ impl TypesExtension {
         types: &TypesState,
         kind: u16,
         body: &[u8],
-    ) -> Result<(), String> {
-        let is_alone = || types.group.catalog().is_alone();
+    ) -> Result<(), UnknownOperation> {
+        let check = |name, definition: &Definition, shape: Option<&Shape>| {
+            let is_alone = types.group.catalog().is_alone();
+            let checked = self.0.check(name, definition, shape, is_alone);
+            checked.map_err(|error| UnknownOperation::Definition(Box::new(error)))
+        };
         // A malformed body is malformed in every version, and is refused when it is applied.
         match kind {
             COMMAND | COMPLETE_EFFECT => {
                 let Some((name, command)) = wire::read_command(kind, body) else { return Ok(()) };
-                let own = self.0.get(name).map_err(|problem| {
-                    format!("{problem}, at least until a checkpoint covers its last command")
-                })?;
-                (own.since)(command).map_err(|problem| {
-                    format!(
-                        "the command cannot be decoded as one of type `{name}`: {problem:.160}; \
-                         is it from another version of the program?"
-                    )
-                })?;
-                hidden_fields::check(own, types, command)
+                let own = self.0.get(name)?;
+                (own.since)(command)
+                    .map_err(|source| UnknownOperation::Command { name: own.name, source })?;
+                Ok(hidden_fields::check(own, types, command)?)
             }
-            ACTIVATE => decode_body(body).map_or(Ok(()), |(name, it): (_, Definition)| {
-                self.0.check(name, &it, None, is_alone())
-            }),
-            DEFINE => wire::read_definition(body).map_or(Ok(()), |(name, it, shape)| {
-                self.0.check(name, &it, Some(&shape), is_alone())
-            }),
+            ACTIVATE => decode_body(body)
+                .map_or(Ok(()), |(name, definition)| check(name, &definition, None)),
+            DEFINE => wire::read_definition(body)
+                .map_or(Ok(()), |(name, definition, shape)| check(name, &definition, Some(&shape))),
             _ => Ok(()),
         }
     }
@@ -129,7 +145,7 @@ impl Extension for TypesExtension {
         match kind {
             wire::REVISION => {
                 let (name, _): (_, u64) = decode_body(body)?;
-                self.0.get(name).map_err(Refusal::malformed)?;
+                self.0.get(name)?;
                 write_body(answer, &revision(name));
             }
             wire::EFFECTS => {

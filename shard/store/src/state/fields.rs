@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::codecs::Codec;
 use super::encoding::Encoding;
+use super::encoding::error::DecodeError;
 use super::encoding::writer::Header;
 use crate::limits::REQUEST_DEPTH_MAX;
 use crate::msgpack::{Form, MARK, Outline};
@@ -41,12 +42,12 @@ pub(super) struct Fields<'a> {
     codec: Codec,
     pub(super) outline: Outline<'a>,
     /// The command as this program writes it. Most commands never need it.
-    own: OnceCell<Result<Vec<u8>, String>>,
+    own: OnceCell<Option<Vec<u8>>>,
 }
 
 impl<'a> Fields<'a> {
-    pub(super) fn of(codec: Codec, command: &'a [u8]) -> Result<Self, String> {
-        let outline = Outline::of(command, REQUEST_DEPTH_MAX).map_err(|error| error.to_string())?;
+    pub(super) fn of(codec: Codec, command: &'a [u8]) -> Result<Self, DecodeError> {
+        let outline = Outline::of(command, REQUEST_DEPTH_MAX)?;
         Ok(Self { codec, outline, own: OnceCell::new() })
     }
 
@@ -76,9 +77,9 @@ impl<'a> Fields<'a> {
         let convert = |command: &[u8]| self.codec.convert(command, Encoding::Marked);
         let own = self.own.get_or_init(|| convert(self.outline.bytes));
         match convert(edited) {
-            Ok(converted) if own.as_ref() == Ok(&converted) => Without::Same,
-            Ok(_) => Without::Different,
-            Err(_) => Without::Undecodable,
+            Some(converted) if own.as_ref() == Some(&converted) => Without::Same,
+            Some(_) => Without::Different,
+            None => Without::Undecodable,
         }
     }
 

@@ -13,9 +13,20 @@ use super::fields::{Fields, TRIALS_MAX, is_blank};
 use super::registry::Type;
 use crate::msgpack::{Form, Outline};
 
+/// A field of a command that serde hides, and that this program would ignore.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "raise `VERSION` when a field changes that serde hides in the commands of type `{name}`: \
+     {LACKS_FIELD}{field}`"
+)]
+pub(crate) struct HiddenField {
+    name: &'static str,
+    field: String,
+}
+
 /// Checks a command that this program can decode. A command that a node with the same program has
 /// admitted always passes.
-pub(crate) fn check(own: &Type, types: &TypesState, command: &[u8]) -> Result<(), String> {
+pub(crate) fn check(own: &Type, types: &TypesState, command: &[u8]) -> Result<(), HiddenField> {
     // Programs before protocol version 6 have admitted such commands, and their logs must replay.
     if !own.hides_fields || !types.has_trials() || Encoding::of(command) == Encoding::Plain {
         return Ok(());
@@ -26,13 +37,7 @@ pub(crate) fn check(own: &Type, types: &TypesState, command: &[u8]) -> Result<()
         return Ok(());
     }
     drop(catalog);
-    ignored(own, command).map_or(Ok(()), |field| {
-        Err(format!(
-            "raise `VERSION` when a field changes that serde hides in the commands of type `{}`: \
-             {LACKS_FIELD}{field}`",
-            own.name
-        ))
-    })
+    ignored(own, command).map_or(Ok(()), |field| Err(HiddenField { name: own.name, field }))
 }
 
 /// The result must not depend on the order in which this process writes a hash table. So this

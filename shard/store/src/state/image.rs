@@ -21,12 +21,14 @@ use serde::de::DeserializeOwned;
 
 use super::catalog::short_hash;
 use super::encoding::draft::Draft;
+use super::encoding::error::{DecodeError, EncodeError};
 use super::encoding::findings::Findings;
 use super::encoding::legacy::protocol_5;
 use super::encoding::tree::Tree;
 use super::encoding::unstable::Unstable;
-use super::encoding::writer::{Error, Header, Writer, Written};
+use super::encoding::writer::{Header, Writer, Written};
 use super::encoding::{Encoding, decode_nested, difference};
+use super::image_error::ImageError;
 use super::panics::catching;
 use super::stored_map::{self, EntryEcho, Frozen, Pairs, pair_key};
 use crate::limits::STORED_DEPTH_MAX;
@@ -65,16 +67,16 @@ pub(crate) struct Sketch {
 
 impl Sketch {
     /// Encodes the fields of `value`, and freezes its maps in constant time.
-    pub(super) fn of<T>(value: &T, encoding: Encoding) -> Result<Self, String>
+    pub(super) fn of<T>(value: &T, encoding: Encoding) -> Result<Self, ImageError>
     where
         T: Serialize + DeserializeOwned,
     {
         let echo = |fields: &[u8], entries: &Arc<Pairs>, writer: &mut Writer| {
-            writer.value(&decode::<T>(fields, entries).map_err(Error::Undecodable)?)
+            writer.value(&decode::<T>(fields, entries).map_err(EncodeError::Undecodable)?)
         };
         let (fields, maps, findings) = if encoding == Encoding::Plain {
             let (fields, maps) = stored_map::collecting(|| encoding.encode(value));
-            (fields.map_err(about_value)?, maps, Findings::default())
+            (fields.map_err(ImageError::Value)?, maps, Findings::default())
         } else {
             let new_writer = || {
                 let mut writer = Writer::new(usize::MAX);
@@ -88,7 +90,7 @@ impl Sketch {
                 let mut writer = new_writer();
                 writer.value(value).map(|()| writer)
             };
-            let Writer { bytes, maps, findings, .. } = written.map_err(about_value)?;
+            let Writer { bytes, maps, findings, .. } = written.map_err(ImageError::Value)?;
             let root = |map: Box<dyn Any>| *map.downcast().expect("a map offers its root");
             (bytes, maps.into_iter().flatten().map(root).collect(), findings)
         };
@@ -108,7 +110,7 @@ impl Sketch {
     }
 
     /// Sorts the hash tables among the fields.
-    pub(super) fn finish(self) -> Result<Image, String> {
+    pub(super) fn finish(self) -> Result<Image, ImageError> {
         let (Self { mut image, findings }, mut respelt) = (self, None);
         if image.encoding != Encoding::Marked {
             return Ok(image);
@@ -120,7 +122,7 @@ impl Sketch {
                 echo(fields, &entries, writer)
             };
             let draft = Draft { bytes: image.fields, findings };
-            image.fields = draft.sorted(&echo).map_err(about_value)?;
+            image.fields = draft.sorted(&echo).map_err(ImageError::Value)?;
             respelt = draft.respelt(&image.fields, &echo);
         }
         image.digest = Some(short_hash(&[respelt.as_ref().unwrap_or(&image.fields)]));
@@ -129,7 +131,7 @@ impl Sketch {
 }
 
 /// Restores a value of one type from its fields and entries, and encodes it.
-type Reload = fn(&[u8], &Arc<Pairs>, Encoding) -> Result<Sketch, String>;
+type Reload = fn(&[u8], &Arc<Pairs>, Encoding) -> Result<Sketch, ImageError>;
 
 /// The encoded fields and the frozen maps of a value.
 pub(crate) struct Image {
@@ -139,7 +141,7 @@ pub(crate) struct Image {
     digest: Option<u64>,
     maps: Vec<Box<dyn Frozen>>,
     /// One for each type of map. Most types never need them.
-    entry_echoes: OnceLock<Result<Vec<(TypeId, EntryEcho)>, String>>,
+    entry_echoes: OnceLock<Result<Vec<(TypeId, EntryEcho)>, ImageError>>,
     /// Restores a value of this type, and writes it.
     echo: fn(&[u8], &Arc<Pairs>, &mut Writer) -> Written,
     reload: Reload,
@@ -156,7 +158,7 @@ impl Image {
         [old, new]: [Option<&Self>; 2],
         stored: Option<&EntryHashes>,
         visit: Visit<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ImageError> {
         let mut visit = |[old, new]: [_; 2]| {
             if old != new {
                 visit(old, new);
@@ -185,14 +187,14 @@ impl Image {
     }
 
     /// Returns all pairs.
-    pub(super) fn pairs(&self) -> Result<Pairs, String> {
+    pub(super) fn pairs(&self) -> Result<Pairs, ImageError> {
         let mut pairs = Pairs::new();
         let mut add = |_, new: Option<Encoded>| pairs.extend(new.map(|it| (it.key, it.value)));
         Self::compare([None, Some(self)], None, &mut add).map(|()| pairs)
     }
 
     /// Checks that this program can restore the fields and the `changed` pairs as they are.
-    pub(super) fn read_back(&self, mut changed: Pairs) -> Result<Option<Unstable>, String> {
+    pub(super) fn read_back(&self, mut changed: Pairs) -> Result<Option<Unstable>, ImageError> {
         let reload = |fields: &[u8], entries: &Arc<Pairs>| {
             (self.reload)(fields, entries, self.encoding)?.finish()?.pairs()
         };
@@ -205,12 +207,13 @@ impl Image {
             if self.encoding != Encoding::Marked {
                 let joined = |pairs: &Pairs| pairs.values().flatten().copied().collect::<Vec<_>>();
                 let is_same = protocol_5::is_read_back(&joined(&pairs), &joined(&again));
-                return if is_same { Ok(None) } else { Err(protocol_5::CHANGES.to_owned()) };
+                return if is_same { Ok(None) } else { Err(ImageError::Changes) };
             }
             let whole = |pairs: &Pairs| with_entries(&fields_of(pairs), pairs);
-            let echo =
-                |bytes: &[u8]| catching(|| whole(&reload(bytes, &Arc::default())?)).flatten().ok();
-            difference::check(&whole(&pairs)?, &whole(&again)?, &echo).map_err(about_value)
+            let echo = |bytes: &[u8]| {
+                catching(|| whole(&reload(bytes, &Arc::default()).ok()?).ok()).ok()?
+            };
+            difference::check(&whole(&pairs)?, &whole(&again)?, &echo).map_err(ImageError::Value)
         };
         changed.extend((0..).map_while(|number| self.chunk(number)).map(|it| (it.key, it.value)));
         // The type may fail to decode without its unchanged entries, so retry with all pairs.
@@ -224,10 +227,6 @@ impl Image {
     }
 }
 
-fn about_value(problem: impl fmt::Display) -> String {
-    format!("it {problem}")
-}
-
 impl fmt::Debug for Image {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Image").field("maps", &self.maps.len()).finish_non_exhaustive()
@@ -236,7 +235,7 @@ impl fmt::Debug for Image {
 
 /// Returns the encoding of a stored value, and its bytes for [`decode_joined`]. `marked` is the
 /// encoding of the checkpoint's marked values.
-pub(super) fn whole(pairs: &Pairs, marked: Encoding) -> Result<(Encoding, Vec<u8>), String> {
+pub(super) fn whole(pairs: &Pairs, marked: Encoding) -> Result<(Encoding, Vec<u8>), DecodeError> {
     let fields = fields_of(pairs);
     Ok(match Encoding::of(&fields) {
         Encoding::Plain => (Encoding::Plain, fields),
@@ -248,12 +247,12 @@ fn fields_of(pairs: &Pairs) -> Vec<u8> {
     stored_map::values_of(pairs, 0).collect::<Vec<_>>().concat()
 }
 
-fn decode<T: DeserializeOwned>(fields: &[u8], entries: &Arc<Pairs>) -> Result<T, String> {
+fn decode<T: DeserializeOwned>(fields: &[u8], entries: &Arc<Pairs>) -> Result<T, DecodeError> {
     decode_joined(&joined(fields, entries)?, entries)
 }
 
 /// Returns marked fields with their entries, and plain ones as they are.
-fn joined<'a>(fields: &'a [u8], entries: &Pairs) -> Result<Cow<'a, [u8]>, String> {
+fn joined<'a>(fields: &'a [u8], entries: &Pairs) -> Result<Cow<'a, [u8]>, DecodeError> {
     match Encoding::of(fields) {
         Encoding::Plain => Ok(fields.into()),
         _ => with_entries(fields, entries).map(Cow::from),
@@ -263,7 +262,7 @@ fn joined<'a>(fields: &'a [u8], entries: &Pairs) -> Result<Cow<'a, [u8]>, String
 pub(super) fn decode_joined<T: DeserializeOwned>(
     whole: &[u8],
     entries: &Arc<Pairs>,
-) -> Result<T, String> {
+) -> Result<T, DecodeError> {
     let decode = || decode_nested(whole, STORED_DEPTH_MAX);
     match Encoding::of(whole) {
         Encoding::Plain => stored_map::restoring(entries, decode),
@@ -272,15 +271,15 @@ pub(super) fn decode_joined<T: DeserializeOwned>(
 }
 
 /// Replaces each placeholder with its map, so that serde finds a map wherever it has written one.
-fn with_entries(fields: &[u8], entries: &Pairs) -> Result<Vec<u8>, String> {
-    let pieces = split_at_extensions(fields).map_err(|error| error.to_string())?;
+fn with_entries(fields: &[u8], entries: &Pairs) -> Result<Vec<u8>, DecodeError> {
+    let pieces = split_at_extensions(fields)?;
     let mut whole = Vec::with_capacity(entries.values().map(Vec::len).sum());
     for (number, piece) in (0..).zip(pieces) {
         if number > 0 {
             Header::Map.write(stored_map::values_of(entries, number).count(), &mut whole);
             for entry in stored_map::values_of(entries, number) {
                 whole.extend_from_slice(
-                    entry.strip_prefix(&ENTRY_HEAD).ok_or("an entry is malformed")?,
+                    entry.strip_prefix(&ENTRY_HEAD).ok_or(DecodeError::MalformedEntry)?,
                 );
             }
         }

@@ -5,6 +5,7 @@ use super::codecs::Codec;
 use super::context::Context;
 use super::encoding::Encoding;
 use super::image::Sketch;
+use super::image_error::ImageError;
 use super::replicated::Replicated;
 use super::stored::Stored;
 
@@ -27,7 +28,7 @@ impl Inspector {
         value: &T,
         step: &Context,
         reply: Option<&[u8]>,
-    ) -> Result<Option<&str>, String> {
+    ) -> Result<Option<&str>, ImageError> {
         let id = (step.namespace().clone(), T::NAME);
         self.stored.update(&id, Some(Sketch::of(value, Encoding::Marked)?), &self.group)?;
         let in_reply = reply.and_then(|reply| Codec::of::<T::Reply>().find_unstable(reply));

@@ -8,9 +8,11 @@ use quorate_replicator::{RestoreError, ShardKey};
 use super::catalog::{Catalog, describe};
 use super::checkpoint::TypesState;
 use super::encoding::Encoding;
+use super::image_error::ImageError;
+use super::incompatible::ADD_DEFAULTS;
 use super::losses::Losses;
 use super::panics::on_deep_stack;
-use super::registry::{ADD_DEFAULTS, Registry, Type};
+use super::registry::{Registry, Type};
 use super::row::{self, TABLE};
 use super::stored_map::Pairs;
 use super::wire::CATALOG_DEPTH_MAX;
@@ -52,7 +54,7 @@ impl<'a> ValueLoader<'a> {
         for (name, active) in &catalog.active {
             self.registry
                 .check(name, active, catalog.shape(name), catalog.is_alone())
-                .map_err(RestoreError::new)?;
+                .map_err(|error| RestoreError::new(error.to_string()))?;
         }
         if catalog.shapes.has_tried_values {
             self.types.marked = Encoding::Marked;
@@ -101,14 +103,15 @@ impl<'a> ValueLoader<'a> {
 
     fn decode(&mut self, shard: &Shard, own: &Type, pairs: Pairs) -> Result<(), RestoreError> {
         let (id, pairs) = ((shard.key().clone(), own.name), Arc::new(pairs));
-        let unreadable = |problem| {
+        let unreadable = |problem: ImageError| {
             let value = describe(&id);
             RestoreError::new(format!(
                 "this program cannot decode {value}: {problem}; {ADD_DEFAULTS}"
             ))
         };
-        let (encoding, whole) = image::whole(&pairs, self.types.marked).map_err(unreadable)?;
-        let value = (own.decode)(&whole, &pairs).map_err(unreadable)?;
+        let undecodable = |error| unreadable(ImageError::Decode(error));
+        let (encoding, whole) = image::whole(&pairs, self.types.marked).map_err(undecodable)?;
+        let value = (own.decode)(&whole, &pairs).map_err(undecodable)?;
         let image = value.sketch(encoding).and_then(image::Sketch::finish).map_err(unreadable)?;
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
         let row = state.cold.is_none().then(|| state.row(TABLE, own.name.as_bytes())).flatten();

@@ -210,7 +210,7 @@ impl<'a> Walk<'a> {
         };
         let pairs = self.stored.1.iter().map(|(key, entry)| (key.clone(), copy(entry))).collect();
         let decode = || (self.own.decode)(&copy(self.stored.0), &Arc::new(pairs));
-        draft(&*catching(decode).flatten().ok()?)?.local_hash().ok()
+        draft(&*catching(decode).ok()?.ok()?)?.local_hash().ok()
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) mod extension;
 mod fields;
 pub(crate) mod hidden_fields;
 mod image;
+mod image_error;
+mod incompatible;
 mod inspector;
 pub(crate) mod limit_checks;
 pub(crate) mod loader;
@@ -53,7 +55,7 @@ pub(crate) mod value;
 mod variants;
 pub mod wire;
 
-pub use codecs::{Codec, Codecs};
+pub use codecs::{Codec, CodecError, Codecs};
 pub use context::Context;
 pub use effects::Emits;
 pub use emitted::EmitError;

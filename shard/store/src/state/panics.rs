@@ -5,13 +5,32 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 /// Decoding takes a few kilobytes for each level. Only the used part takes memory.
 const STACK_BYTES: usize = 256 << 20;
 
-/// Runs `work`, and returns the message of its panic as an error.
-pub(crate) fn catching<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+/// A panic in the application's code.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Panic {
+    /// The first 500 characters of its message.
+    #[error("it panicked: {0}")]
+    WithMessage(String),
+    /// The payload of the panic is not text.
+    #[error("it panicked: no message")]
+    WithoutMessage,
+}
+
+/// Runs `work`, and returns its panic as an error.
+pub(crate) fn catching<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let message = panic.downcast_ref::<String>().map(String::as_str);
-        let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-        format!("it panicked: {:.500}", message.unwrap_or("no message"))
+        match message.or_else(|| panic.downcast_ref::<&str>().copied()) {
+            Some(message) => Panic::WithMessage(format!("{message:.500}")),
+            None => Panic::WithoutMessage,
+        }
     })
+}
+
+/// Like [`catching`], for work that has an error of its own.
+pub(super) fn try_catching<T, E: From<Panic>>(work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    catching(work)?
 }
 
 /// Runs `work` on a stack that the deepest stored value fits into. Encoding, reading back and

@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codecs::Codec;
+use super::encoding::error::{DecodeError, EncodeError};
 use super::encoding::{Encoding, decode_request};
 
 /// A read of a value of `T` that runs on a node, so that only its answer travels.
@@ -25,8 +26,17 @@ pub trait Query<T>: Serialize + DeserializeOwned + 'static {
     fn answer(self, value: &T) -> Self::Answer;
 }
 
+/// Why a query of a type has no answer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("query `{name}` cannot be decoded: {source}")]
+    Request { name: &'static str, source: DecodeError },
+    #[error("the answer to query `{name}` {source}")]
+    Answer { name: &'static str, source: EncodeError },
+}
+
 /// Answers an encoded query, with canonical bytes if the flag is set.
-type Answer<T> = fn(&T, &[u8], bool) -> Result<Vec<u8>, String>;
+type Answer<T> = fn(&T, &[u8], bool) -> Result<Vec<u8>, QueryError>;
 
 /// The queries of a type.
 pub struct Queries<T> {
@@ -49,10 +59,10 @@ impl<T> Queries<T> {
         let before = self.answers.insert(Q::NAME, |value, query, is_compared| {
             let encoding = Encoding::of(query);
             let query: Q = decode_request(query)
-                .map_err(|problem| format!("query `{}` cannot be decoded: {problem}", Q::NAME))?;
+                .map_err(|source| QueryError::Request { name: Q::NAME, source })?;
             encoding
                 .encode_read(&query.answer(value), is_compared)
-                .map_err(|problem| format!("the answer to query `{}` {problem}", Q::NAME))
+                .map_err(|source| QueryError::Answer { name: Q::NAME, source })
         });
         assert!(before.is_none(), "two queries are named `{}`", Q::NAME);
         self.codecs.insert(Q::NAME, (Codec::of::<Q>(), Codec::of::<Q::Answer>()));

@@ -5,6 +5,9 @@ use serde_bytes::Bytes as ByteString;
 
 use super::catalog::GroupTypes;
 use super::encoding::Encoding;
+use super::encoding::error::EncodeError;
+use super::incompatible::UnknownType;
+use super::query::QueryError;
 use super::registry::Registry;
 use super::row::{self, TABLE};
 use super::value::Value;
@@ -13,7 +16,20 @@ use crate::envelope::refusal::Refusal;
 use crate::envelope::{self, decode_body, write_body};
 use crate::store::shard::ShardView;
 
-type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, String>;
+type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, ReadError>;
+
+/// Why a read of a value has no answer.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    UnknownType(#[from] UnknownType),
+    #[error("type `{name}` has no query `{query:.64}`; add it in `Replicated::queries`")]
+    UnknownQuery { name: String, query: String },
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    #[error("the value of `{name}` {source}; read a part of it with a query")]
+    Value { name: String, source: EncodeError },
+}
 
 /// Returns whether a query runs code of the application, and so may take arbitrarily long.
 pub(crate) fn reads_value(query: &[u8]) -> bool {
@@ -37,30 +53,32 @@ pub(crate) fn answer(
         return Ok(());
     }
     let read = |name, read: Read<'_>| {
-        let read = registry.get(name).and_then(|own| match view.state.values.get(name) {
-            Some(value) => read(value),
-            None => read(&*own.create(types)),
+        let read = registry.get(name).map_err(ReadError::from).and_then(|own| {
+            match view.state.values.get(name) {
+                Some(value) => read(value),
+                None => read(&*own.create(types)),
+            }
         });
-        read.map_err(Refusal::malformed)
+        read.map_err(|error| Refusal::malformed(error.to_string()))
     };
     if kind == QUERY {
-        let (name, query, body): (_, &str, &ByteString) = decode_body(body)?;
-        let encoded = read(name, &|value| {
-            (registry.get(name)?.answer)(value, query, body, is_compared).unwrap_or_else(|| {
-                Err(format!(
-                    "type `{name}` has no query `{query:.64}`; add it in `Replicated::queries`"
-                ))
-            })
-        })?;
+        let (name, query, body): (&str, &str, &ByteString) = decode_body(body)?;
+        let encoded =
+            read(
+                name,
+                &|value| match (registry.get(name)?.answer)(value, query, body, is_compared) {
+                    Some(answered) => Ok(answered?),
+                    None => Err(ReadError::UnknownQuery { name: name.into(), query: query.into() }),
+                },
+            )?;
         write_body(answer, &ByteString::new(&encoded));
     } else {
-        let (name,) = decode_body(body)?;
+        let (name,): (&str,) = decode_body(body)?;
         let encoding = if kind == VALUE { Encoding::Plain } else { Encoding::Marked };
         let encoded = read(name, &|value| {
-            let advice = "read a part of it with a query";
             value
                 .download(encoding, is_compared)
-                .map_err(|it| format!("the value of `{name}` {it}; {advice}"))
+                .map_err(|source| ReadError::Value { name: name.into(), source })
         })?;
         let revision = row::revision(view.get(TABLE, name.as_bytes()));
         write_body(answer, &(revision, ByteString::new(&encoded)));

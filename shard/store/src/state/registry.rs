@@ -10,8 +10,10 @@ use bytes::Bytes;
 
 use super::catalog::{Definition, GroupTypes, Shape, short_hash};
 use super::codecs::{Codec, Codecs, replicable};
+use super::encoding::error::DecodeError;
 use super::encoding::{Encoding, decode_request};
-use super::query::Queries;
+use super::incompatible::{Advice, Incompatible, KeepName, Part, UnknownType};
+use super::query::{Queries, QueryError};
 use super::replicated::Replicated;
 use super::schema::Schema;
 use super::stored_map::Pairs;
@@ -20,19 +22,15 @@ use super::{image, variants};
 use crate::envelope::write_body;
 use crate::limits::{COMMANDS_MAX, DEFAULT_BYTES_MAX, TYPE_NAME_BYTES_MAX, TYPES_MAX};
 
-/// Ends the message about a value of another program that this one cannot decode.
-pub(super) const ADD_DEFAULTS: &str = "if another version of the program has stored it, give new \
-    fields a `#[serde(default)]`, and keep the names and types of the others";
-
 /// Decodes a stored value. In the plain encoding, the pairs have the entries of its maps.
-type Decode = fn(&[u8], &Arc<Pairs>) -> Result<Box<dyn Value>, String>;
+type Decode = fn(&[u8], &Arc<Pairs>) -> Result<Box<dyn Value>, DecodeError>;
 
 /// Decodes a default, or returns that of this program.
-type Create = fn(Option<&[u8]>) -> Result<Box<dyn Value>, String>;
+type Create = fn(Option<&[u8]>) -> Result<Box<dyn Value>, DecodeError>;
 
 /// Answers the query with a name and a body, or returns `None` if the type has no such query.
 type Answer =
-    Box<dyn Fn(&dyn Value, &str, &[u8], bool) -> Option<Result<Vec<u8>, String>> + Send + Sync>;
+    Box<dyn Fn(&dyn Value, &str, &[u8], bool) -> Option<Result<Vec<u8>, QueryError>> + Send + Sync>;
 
 /// A [`Replicated`] type.
 pub(crate) struct Type {
@@ -57,7 +55,7 @@ pub(crate) struct Type {
     pub(super) create: Create,
     pub(super) decode: Decode,
     /// Decodes a command, and returns the version that has introduced it.
-    pub(super) since: fn(&[u8]) -> Result<u32, String>,
+    pub(super) since: fn(&[u8]) -> Result<u32, DecodeError>,
     pub(super) answer: Answer,
 }
 
@@ -212,10 +210,8 @@ impl Registry {
         self.iter().map(|it| format!("type:{}", it.name))
     }
 
-    pub(crate) fn get(&self, name: &str) -> Result<&Type, String> {
-        self.iter().find(|it| it.name == name).ok_or_else(|| {
-            format!("this program has no type `{name:.64}`; register it on every node")
-        })
+    pub(crate) fn get(&self, name: &str) -> Result<&Type, UnknownType> {
+        self.iter().find(|it| it.name == name).ok_or_else(|| UnknownType { name: name.into() })
     }
 
     /// Checks that this program has everything that a group with this active definition needs.
@@ -229,7 +225,7 @@ impl Registry {
         active: &Definition,
         shape: Option<&Shape>,
         is_alone: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Incompatible> {
         let Ok(own) = self.get(name) else { return Ok(()) };
         let Definition { version, commands } = &own.definition;
         let is_newer = *version > active.version;
@@ -243,36 +239,31 @@ impl Registry {
             let is_dropped = |shape: &Shape| shape.commands.lacks_variant(command);
             !(shape.is_some_and(is_dropped) || is_newer && is_alone && is_dropped(&own.shape))
         };
-        let lacks =
-            match (active.commands.difference(commands).find(is_needed), parts.keys().next()) {
-                _ if *version < active.version => format!("version {}", active.version),
-                (Some(command), _) => format!("the command `{command:.64}`"),
-                (None, Some(path)) => format!("`{path:.200}` in the commands"),
-                (None, None) => {
-                    let default = (own.create)(shape.and_then(|shape| shape.default.as_deref()));
-                    return default.map(drop).map_err(|problem| {
-                        format!(
-                            "this program cannot decode the first value of `{name}`: \
-                     {problem:.200}; {ADD_DEFAULTS}"
-                        )
-                    });
-                }
-            };
-        let fields = BTreeSet::from_iter(parts.into_iter().filter(|it| it.1).map(|it| it.0));
-        let attribute = if is_alone { "alias" } else { "rename" };
-        let keep = format!("keep it, or its name as `#[serde({attribute} = \"…\")]`");
-        let advice = match (is_newer, is_alone) {
-            _ if *version < active.version => "run the newest version of the program".into(),
-            _ if !fields.is_empty() => {
-                let removal = own.removal(&fields, active.version);
-                format!("{keep}; to drop it, declare that in `impl Replicated`: `{removal}`")
+        let part = match (active.commands.difference(commands).find(is_needed), parts.keys().next())
+        {
+            _ if *version < active.version => Part::Version(active.version),
+            (Some(command), _) => Part::Command { name: command.clone() },
+            (None, Some(path)) => Part::WithinCommand { path: path.clone() },
+            (None, None) => {
+                let default = (own.create)(shape.and_then(|shape| shape.default.as_deref()));
+                return default
+                    .map(drop)
+                    .map_err(|source| Incompatible::FirstValue { name: own.name, source });
             }
-            (true, true) => "keep `Command` an ordinary enum".into(),
-            (true, false) => "keep it, because other members of a cluster may still send it".into(),
-            (false, true) => format!("{keep}; to drop it, raise `VERSION`"),
-            (false, false) => keep,
         };
-        Err(format!("the group uses {lacks} of type `{name}`, which this program lacks; {advice}"))
+        let fields = BTreeSet::from_iter(parts.into_iter().filter(|it| it.1).map(|it| it.0));
+        let keep = KeepName { attribute: if is_alone { "alias" } else { "rename" } };
+        let advice = match (is_newer, is_alone) {
+            _ if *version < active.version => Advice::Upgrade,
+            _ if !fields.is_empty() => {
+                Advice::DeclareRemoval { keep, lines: own.removal(&fields, active.version) }
+            }
+            (true, true) => Advice::KeepEnum,
+            (true, false) => Advice::KeepForMembers,
+            (false, true) => Advice::RaiseVersion(keep),
+            (false, false) => Advice::Keep(keep),
+        };
+        Err(Incompatible::Lacks { name: own.name, part, advice })
     }
 }
 

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use super::codecs::Codec;
 use super::encoding::Encoding;
 use super::encoding::draft::Draft;
+use super::encoding::error::{DecodeError, EncodeError};
 use super::fields::{Fields, Without, is_blank};
 use crate::msgpack::Outline;
 
@@ -71,7 +72,7 @@ impl Request {
     /// Returns the encoding without the fields that have their default values. The result stays the
     /// same when a later program adds such fields.
     pub fn without_defaults(&self) -> Vec<u8> {
-        let bytes = self.repeatable().unwrap_or_else(|_| self.bytes.clone());
+        let bytes = self.repeatable().unwrap_or_else(|| self.bytes.clone());
         let Ok(fields) = Fields::of(self.codec, &bytes) else { return bytes.clone() };
         let declared = self.codec.fields(&self.bytes);
         let names = declared.iter().filter_map(|name| rmp_serde::from_slice::<&str>(name).ok());
@@ -82,11 +83,11 @@ impl Request {
 
     /// Returns an encoding that is the same for each repeat of the request. Idempotency keys
     /// outlive an upgrade, so it is the encoding of release 0.1.2, unless that has a random order.
-    fn repeatable(&self) -> Result<Vec<u8>, String> {
+    fn repeatable(&self) -> Option<Vec<u8>> {
         let convert = |encoding| self.codec.convert(&self.bytes, encoding);
         let guessed = convert(Encoding::Guessed);
         // Without a hidden collection, no other bytes would be more stable.
-        if !self.codec.draft(&self.bytes)?.findings.need_echo() {
+        if !self.codec.draft(&self.bytes).ok()?.findings.need_echo() {
             return guessed;
         }
         let canonical = convert(Encoding::Marked);
@@ -108,17 +109,36 @@ impl Request {
     }
 }
 
+/// Why this program cannot read all fields of a command.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FieldCheckError {
+    /// The type cannot decode the command and encode it again.
+    #[error("it {0}")]
+    Unreadable(#[from] EncodeError),
+    /// The command cannot be split into its fields.
+    #[error(transparent)]
+    Malformed(#[from] DecodeError),
+    /// The type would ignore a field. Clients parse this text, so it must not change.
+    #[error("{LACKS_FIELD}{name}`")]
+    LacksField {
+        /// The first 128 characters of the field's name.
+        name: String,
+    },
+}
+
 /// Refuses a marked command of which this program would ignore a part. Plain commands always pass,
 /// because the older clients that send them cannot retry without a field.
 ///
 /// # Errors
 ///
 /// The reason of the refusal.
-pub fn check_received(codec: Codec, command: &[u8]) -> Result<(), String> {
+pub fn check_received(codec: Codec, command: &[u8]) -> Result<(), FieldCheckError> {
     if Encoding::of(command) == Encoding::Plain {
         return Ok(());
     }
-    ignored(codec, command, |_| true)?.map_or(Ok(()), |name| Err(format!("{LACKS_FIELD}{name}`")))
+    ignored(codec, command, |_| true)?
+        .map_or(Ok(()), |name| Err(FieldCheckError::LacksField { name }))
 }
 
 /// Returns the name of a field of a command that this program would ignore, if there is one. A
@@ -127,7 +147,7 @@ pub fn check_received(codec: Codec, command: &[u8]) -> Result<(), String> {
 /// # Errors
 ///
 /// The command cannot be decoded.
-pub fn ignored_field(codec: Codec, command: &[u8]) -> Result<Option<String>, String> {
+pub fn ignored_field(codec: Codec, command: &[u8]) -> Result<Option<String>, FieldCheckError> {
     ignored(codec, command, |value| !is_blank(value))
 }
 
@@ -135,7 +155,7 @@ fn ignored(
     codec: Codec,
     command: &[u8],
     matters: fn(&Outline<'_>) -> bool,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, FieldCheckError> {
     let again = codec.draft(command)?.bytes;
     if again == command {
         return Ok(None);

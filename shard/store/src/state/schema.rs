@@ -27,6 +27,17 @@ pub(super) struct Doubts<'a> {
     pub(super) hidden: Vec<Entry<'a>>,
 }
 
+/// A part of a value that the type of a schema cannot decode.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Mismatch {
+    #[error("a number as large as {0}")]
+    Number(i128),
+    #[error("the variant `{name:.64}`")]
+    Variant { name: String },
+    #[error("another type of a field")]
+    FieldType,
+}
+
 impl Schema {
     pub(super) fn of<T: DeserializeOwned>() -> Self {
         Self(discovery::nodes(|probe| T::deserialize(probe).map(drop)))
@@ -65,8 +76,8 @@ impl Schema {
             })
     }
 
-    /// Compares a value with the schema. The error names a part that the type cannot decode.
-    pub(super) fn doubts<'a>(&self, value: &'a Outline<'a>) -> Result<Doubts<'a>, String> {
+    /// Compares a value with the schema.
+    pub(super) fn doubts<'a>(&self, value: &'a Outline<'a>) -> Result<Doubts<'a>, Mismatch> {
         let mut doubts = Doubts::default();
         self.walk(0, value, &mut doubts).map(|()| doubts)
     }
@@ -76,17 +87,17 @@ impl Schema {
         id: Id,
         value: &'a Outline<'a>,
         doubts: &mut Doubts<'a>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Mismatch> {
         let is_nil = matches!(value.form, Form::Nil);
         if is_nil && self.wrappers(id).any(|node| matches!(node, Node::Optional(_))) {
             return Ok(());
         }
-        let variant = |name: &str| format!("the variant `{name:.64}`");
+        let variant = |name: &str| Mismatch::Variant { name: name.into() };
         match (self.unwrapped(id), &value.form) {
             (Node::Integer(min, max), Form::Integer(it))
                 if *it < (*min).into() || *it > (*max).into() =>
             {
-                Err(format!("a number as large as {it}"))
+                Err(Mismatch::Number(*it))
             }
             (Node::Enum(variants), Form::Text(name)) if !variants.contains_key(*name) => {
                 Err(variant(name))
@@ -136,7 +147,7 @@ impl Schema {
             | (Node::Enum(_) | Node::Text, Form::Text(_)) => Ok(()),
             // The plain encoding has another form for some types that are text in JSON.
             (Node::Text, form) if !matches!(form, Form::Nil) => Ok(()),
-            _ => Err("another type of a field".into()),
+            _ => Err(Mismatch::FieldType),
         }
     }
 

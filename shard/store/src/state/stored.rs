@@ -6,10 +6,11 @@ use std::sync::Arc;
 use quorate_replicator::Pair;
 use quorate_replicator::application::Digests;
 
-use super::catalog::{GroupTypes, ValueId, describe, short_hash};
+use super::catalog::{GroupTypes, Unstorable, ValueId, describe, short_hash};
 use super::encoding::Encoding;
 use super::encoding::unstable::Unstable;
 use super::image::{Encoded, EntryHashes, Image, Sketch};
+use super::image_error::ImageError;
 use super::map::Map;
 use super::stored_map::Pairs;
 use crate::store::layout;
@@ -44,7 +45,7 @@ impl Stored {
         id: &ValueId,
         new: Option<Sketch>,
         group: &GroupTypes,
-    ) -> Result<Vec<Pair>, String> {
+    ) -> Result<Vec<Pair>, ImageError> {
         note(id, new.as_ref().and_then(Sketch::locked_map), group);
         let (old, new) = (self.values.get(id), new.map(Sketch::finish).transpose()?);
         let (mut changed, mut gone, mut change) = (Pairs::new(), Vec::new(), Change::default());
@@ -86,7 +87,7 @@ impl Stored {
         image: Image,
         found: &Pairs,
         group: &GroupTypes,
-    ) -> Result<Vec<Pair>, String> {
+    ) -> Result<Vec<Pair>, ImageError> {
         let (mut corrections, mut change, mut shared) = (Vec::new(), Change::default(), 0);
         Image::compare([None, Some(&image)], None, &mut |_, pair| {
             change.add([None, pair.as_ref()]);
@@ -105,7 +106,9 @@ impl Stored {
         if !corrections.is_empty() {
             match image.read_back(corrections.iter().cloned().collect()) {
                 Ok(unstable) => note(id, unstable, group),
-                Err(it) => drop(group.unstorable().insert(id.clone(), unstorable(id, &it))),
+                Err(cause) => {
+                    group.unstorable().insert(id.clone(), Unstorable { id: id.clone(), cause });
+                }
             }
         }
         self.record(id, Some(image), change, group);
@@ -154,11 +157,6 @@ impl Stored {
 
 fn note(id: &ValueId, unstable: Option<Unstable>, group: &GroupTypes) {
     unstable.into_iter().for_each(|it| group.note_unstable(format_args!("{}", describe(id)), &it));
-}
-
-/// Describes a value that cannot be read back.
-pub(super) fn unstorable(id: &ValueId, problem: &str) -> String {
-    format!("{} cannot be stored: {problem:.500}", describe(id))
 }
 
 fn digest((namespace, name): &ValueId, sum: u64) -> u64 {

@@ -12,8 +12,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::encoding::draft::{Draft, Echo};
+use super::encoding::error::{DecodeError, EncodeError};
 use super::encoding::set_aside::Scope;
-use super::encoding::writer::{Error, Writer, Written};
+use super::encoding::writer::{Writer, Written};
 use super::encoding::{Encoding, decode_nested};
 use super::tree::{self, Node};
 use crate::limits::{ENTRY_BYTES_MAX, STORED_DEPTH_MAX};
@@ -27,7 +28,7 @@ const HASHED: u8 = 0xc1;
 /// The pairs of a value in a checkpoint. Each key begins with the number of its map, as `u32 BE`.
 pub(super) type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-pub(super) type DecodeEntry<K, V> = fn(&[u8]) -> Result<(K, V), String>;
+pub(super) type DecodeEntry<K, V> = fn(&[u8]) -> Result<(K, V), DecodeError>;
 
 /// The [`Echo`] of the entries of one map.
 pub(super) type EntryEcho = Box<dyn Fn(&[u8], &mut Writer) -> Written + Send + Sync>;
@@ -76,7 +77,7 @@ where
     fn echo(&self) -> Option<EntryEcho> {
         let decode = self.decode_entry?;
         Some(Box::new(move |entry, writer| {
-            writer.value(&decode(entry).map_err(Error::Undecodable)?)
+            writer.value(&decode(entry).map_err(EncodeError::Undecodable)?)
         }))
     }
 
@@ -100,20 +101,19 @@ pub(super) fn compare([old, new]: [Option<&dyn Frozen>; 2], visit: Visit<'_>) {
 /// An entry of a map, whatever its type.
 pub(super) trait Entry {
     /// Returns the drafts of its key, and of the whole entry.
-    fn drafts(&self) -> Result<[Draft; 2], Error>;
+    fn drafts(&self) -> Result<[Draft; 2], EncodeError>;
 
-    /// Encodes the key and the whole entry in an older encoding. The error text lacks a subject,
-    /// which the caller puts in front.
-    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<[Vec<u8>; 2], String>;
+    /// Encodes the key and the whole entry in an older encoding.
+    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<[Vec<u8>; 2], EncodeError>;
 }
 
 impl<K: Serialize, V: Serialize> Entry for (K, V) {
-    fn drafts(&self) -> Result<[Draft; 2], Error> {
+    fn drafts(&self) -> Result<[Draft; 2], EncodeError> {
         let key = Draft::write(ENTRY_BYTES_MAX, |writer| writer.value(&self.0))?;
         Ok([key, Draft::write(ENTRY_BYTES_MAX, |writer| writer.value(self))?])
     }
 
-    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<[Vec<u8>; 2], String> {
+    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<[Vec<u8>; 2], EncodeError> {
         // Release c047a83a has stored larger entries, which must still be restored.
         let bytes_max = if encoding == Encoding::Plain { usize::MAX } else { ENTRY_BYTES_MAX };
         let entry = encoding.encode_with(self, bytes_max, echo)?;
@@ -129,7 +129,7 @@ pub(super) fn pair_key(number: u32, key: &[u8]) -> Vec<u8> {
     }
 }
 
-pub(super) fn decode_entry<E: DeserializeOwned>(entry: &[u8]) -> Result<E, String> {
+pub(super) fn decode_entry<E: DeserializeOwned>(entry: &[u8]) -> Result<E, DecodeError> {
     decode_nested(entry, STORED_DEPTH_MAX)
 }
 
@@ -160,10 +160,12 @@ pub(super) fn is_restoring() -> bool {
 }
 
 /// Decodes the entries of the map with this number.
-pub(super) fn restore<E: DeserializeOwned, M: FromIterator<E>>(number: u64) -> Result<M, String> {
+pub(super) fn restore<E: DeserializeOwned, M: FromIterator<E>>(
+    number: u64,
+) -> Result<M, DecodeError> {
     let (Some(pairs), Ok(number @ 1..)) = (RESTORING.with_borrow(Clone::clone), number.try_into())
     else {
-        return Err(format!("expected a map, but found the number {number}"));
+        return Err(DecodeError::NotAMap { number });
     };
     // A map within an entry has no number.
     let _scope = Scope::enter(&RESTORING, None);

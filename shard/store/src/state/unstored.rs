@@ -11,9 +11,10 @@ use serde_bytes::Bytes as ByteString;
 use super::catalog::{ValueId, describe};
 use super::edits;
 use super::encoding::writer::Writer;
+use super::incompatible::ADD_DEFAULTS;
 use super::losses::Losses;
-use super::panics::catching;
-use super::registry::{ADD_DEFAULTS, Registry, Type};
+use super::panics::{catching, try_catching};
+use super::registry::{Registry, Type};
 use super::value::Value;
 use crate::envelope::{decode_body, write_body};
 use crate::group::world::World;
@@ -111,7 +112,8 @@ pub(crate) fn take(registry: &Registry, world: &World, encoded: &[u8]) -> Result
     let (_, values): Encoded<'_> =
         decode_body(encoded).map_err(|it| RestoreError::new(it.to_string()))?;
     for (namespace, name, content) in values {
-        let value = decode(registry.get(name).map_err(RestoreError::new)?, &namespace, content)?;
+        let own = registry.get(name).map_err(|error| RestoreError::new(error.to_string()))?;
+        let value = decode(own, &namespace, content)?;
         let Some(shard) = world.shard(&namespace) else { continue };
         if let Some(held) = world.write(&shard).values.get_mut(name.as_bytes()) {
             held.value = value;
@@ -125,7 +127,7 @@ fn decode(
     namespace: &ShardKey,
     content: &[u8],
 ) -> Result<Box<dyn Value>, RestoreError> {
-    catching(|| (own.decode)(content, &Arc::default())).flatten().map_err(|problem| {
+    try_catching(|| (own.decode)(content, &Arc::default())).map_err(|problem| {
         let value = describe(&(namespace.clone(), own.name));
         RestoreError::new(format!("this program cannot decode {value}: {problem}; {ADD_DEFAULTS}"))
     })

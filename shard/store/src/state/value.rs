@@ -5,9 +5,11 @@ use std::any::Any;
 use quorate_replicator::LogTime;
 
 use super::context::Context;
+use super::encoding::error::{DecodeError, EncodeError};
 use super::encoding::writer::{Writer, Written};
 use super::encoding::{Encoding, decode_request};
 use super::image::Sketch;
+use super::image_error::ImageError;
 use super::replicated::Replicated;
 use crate::store::values::Values;
 
@@ -19,7 +21,7 @@ pub(crate) trait Value: Any + Send + Sync {
         &mut self,
         command: &[u8],
         context: &Context,
-    ) -> Result<Option<Vec<u8>>, String>;
+    ) -> Result<Option<Vec<u8>>, DecodeError>;
 
     fn deadline(&self) -> Option<LogTime>;
 
@@ -28,10 +30,10 @@ pub(crate) trait Value: Any + Send + Sync {
     /// Runs the migrations after version `from`, up to version `to`.
     fn migrate(&mut self, from: u32, to: u32, context: Context);
 
-    /// Encodes the whole value for a client. The error continues a sentence.
-    fn download(&self, encoding: Encoding, is_compared: bool) -> Result<Vec<u8>, String>;
+    /// Encodes the whole value for a client.
+    fn download(&self, encoding: Encoding, is_compared: bool) -> Result<Vec<u8>, EncodeError>;
 
-    fn sketch(&self, encoding: Encoding) -> Result<Sketch, String>;
+    fn sketch(&self, encoding: Encoding) -> Result<Sketch, ImageError>;
 
     fn write(&self, writer: &mut Writer) -> Written;
 }
@@ -41,7 +43,7 @@ impl<T: Replicated> Value for T {
         &mut self,
         command: &[u8],
         context: &Context,
-    ) -> Result<Option<Vec<u8>>, String> {
+    ) -> Result<Option<Vec<u8>>, DecodeError> {
         Ok(Encoding::of(command)
             .under(context.emitted.protocol())
             .encode_limited(&self.apply(decode_request(command)?, context))
@@ -63,11 +65,11 @@ impl<T: Replicated> Value for T {
         }
     }
 
-    fn download(&self, encoding: Encoding, is_compared: bool) -> Result<Vec<u8>, String> {
+    fn download(&self, encoding: Encoding, is_compared: bool) -> Result<Vec<u8>, EncodeError> {
         encoding.encode_read(self, is_compared)
     }
 
-    fn sketch(&self, encoding: Encoding) -> Result<Sketch, String> {
+    fn sketch(&self, encoding: Encoding) -> Result<Sketch, ImageError> {
         Sketch::of(self, encoding)
     }
 
@@ -107,7 +109,11 @@ impl Values {
 
     /// Captures a value for a checkpoint. A value that is no longer [plain](Held::is_plain) gets
     /// the group's current `encoding`.
-    pub(super) fn sketch(&self, name: &str, encoding: Encoding) -> Option<Result<Sketch, String>> {
+    pub(super) fn sketch(
+        &self,
+        name: &str,
+        encoding: Encoding,
+    ) -> Option<Result<Sketch, ImageError>> {
         let held = self.list().iter().find(|held| held.name == name)?;
         Some(held.value.sketch(if held.is_plain { Encoding::Plain } else { encoding }))
     }

@@ -12,12 +12,15 @@ use serde_bytes::{ByteBuf, Bytes as ByteString};
 
 use super::catalog::{Definition, Shape, Summary};
 pub use super::effect_id::EffectId;
+pub use super::encoding::error::{DecodeError, EncodeError};
 pub use super::encoding::spelling::is_negative_zero;
 pub use super::encoding::{Encoding, decode, decode_request};
+pub use super::image_error::ImageError;
 pub use super::inspector::Inspector;
+pub use super::panics::Panic;
 use super::registry::Type;
 use super::replicated::Replicated;
-pub use super::request::{Request, check_received, ignored_field};
+pub use super::request::{FieldCheckError, Request, check_received, ignored_field};
 use super::status::TypeStatus;
 pub use crate::access::runner::{COMPLETE_EFFECT, DROP_EFFECT, EFFECTS_DONE, LOCK_NAMESPACE};
 use crate::envelope::refusal::Refusal;

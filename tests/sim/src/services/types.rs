@@ -67,8 +67,10 @@ impl<T: Simulated> Value for Typed<T> {
 
     fn draw(&self, rng: &mut fastrand::Rng) -> Bytes {
         let command = (self.1)(rng, &self.0);
-        let received =
-            wire::Encoding::Marked.encode(&command).and_then(|it| wire::decode::<T::Command>(&it));
+        let received = match wire::Encoding::Marked.encode(&command) {
+            Ok(bytes) => wire::decode::<T::Command>(&bytes).map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
         if let Err(problem) = received {
             panic!("serde cannot encode and decode the command {command:?}: {problem}");
         }

@@ -192,7 +192,9 @@ fn check<T: Simulated>(
     if after_restart != *attempt {
         return Err((Cause::Skipped, difference::<T>(attempt, PEERS.0, &after_restart, PEERS.1)));
     }
-    let decode = |bytes: Vec<u8>| catch_panic(|| wire::decode(&bytes)).flatten();
+    let decode = |bytes: Vec<u8>| {
+        catch_panic(|| wire::decode(&bytes).map_err(|error| error.to_string())).flatten()
+    };
     *restored = (view.encoded.clone().and_then(decode)).map_err(|it| {
         (Cause::Encoding, format!("the value cannot be stored and restored: {it}"))
     })?;
@@ -211,8 +213,10 @@ fn inspect<T: Simulated>(
     value: &T,
 ) -> Result<(), Fault> {
     let (Some(context), Ok(outcome)) = (step.context(), attempt) else { return Ok(()) };
-    let inspect =
-        || Ok(inspector.inspect(value, context, outcome.reply.as_deref())?.map(Into::into));
+    let inspect = || {
+        let inspected = inspector.inspect(value, context, outcome.reply.as_deref());
+        inspected.map(|unstable| unstable.map(Into::into)).map_err(|error| error.to_string())
+    };
     match catch_panic(inspect).flatten() {
         Ok(unstable) => unstable.map_or(Ok(()), |problem| Err((Cause::Unstable, problem))),
         Err(problem) => Err((Cause::Unstorable, format!("the value cannot be stored: {problem}"))),

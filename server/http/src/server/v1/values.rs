@@ -12,7 +12,7 @@ use axum::response::{IntoResponse as _, Response};
 use quorate::ShardKey;
 use quorate::access::Right;
 use quorate_services::state::Untyped;
-use quorate_shard::state::wire::Request;
+use quorate_shard::state::wire::{DecodeError, Request};
 use quorate_shard::state::{Codec, Codecs};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -302,13 +302,22 @@ fn from_json(codec: Codec, body: &[u8], noun: &str) -> Result<Request, ApiError>
     // The type's own message may quote all of the body.
     let invalid = |problem: String| ApiError::invalid(format!("invalid {noun}: {problem:.1000}"));
     let mut json = serde_json::Deserializer::from_slice(body);
-    let encoded = codec.encode(&mut json).map_err(invalid)?;
+    let encoded = codec.encode(&mut json).map_err(|error| invalid(error.to_string()))?;
     json.end().map_err(|error| invalid(error.to_string()))?;
     Ok(Request::encoded(codec, encoded)?)
 }
 
-/// Converts what a node has encoded. The error continues a sentence.
-fn to_json(codec: Codec, encoded: &[u8]) -> Result<Box<RawValue>, String> {
-    let decoded = codec.decode(encoded).map_err(|it| format!("cannot be decoded: {it}"))?;
-    to_raw_value(&decoded).map_err(|error| format!("cannot be written as JSON: {error}"))
+/// Why the bytes from a node have no JSON form. The text lacks a subject, which the caller puts in
+/// front.
+#[derive(Debug, thiserror::Error)]
+enum ToJsonError {
+    #[error("cannot be decoded: {0}")]
+    Decode(#[from] DecodeError),
+    #[error("cannot be written as JSON: {0}")]
+    Write(#[from] serde_json::Error),
+}
+
+/// Converts what a node has encoded.
+fn to_json(codec: Codec, encoded: &[u8]) -> Result<Box<RawValue>, ToJsonError> {
+    Ok(to_raw_value(&codec.decode(encoded)?)?)
 }

@@ -127,7 +127,9 @@ impl<D: Database> StateMachine for Machine<D> {
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
-        if let Some(command) = self.guards.guards.command_in(frame)? {
+        if let Some(command) =
+            self.guards.guards.command_in(frame).map_err(|error| error.to_string())?
+        {
             decode_body::<D, D::Command>("command", command)?;
         }
         self.guards.guards.knows(frame)

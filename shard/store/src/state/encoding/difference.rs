@@ -2,28 +2,32 @@
 
 use std::collections::BTreeMap;
 
+use super::error::EncodeError;
 use super::findings::{Doubt, FindingSource};
 use super::tree::{Node, Tree, local_hash};
 use super::trial::NEIGHBOURS_AS_PROOF;
 use super::trials::{self, Echo};
 use super::unstable::Unstable;
-use super::writer::Error;
 use crate::msgpack::Head;
 
 /// Checks that `again`, the result of decoding and encoding `first`, has lost nothing. Hash tables
 /// must be sorted in both, and in the results of `echo`.
 ///
 /// Returns a hash table that the encoder has not noticed, if its order differs this time.
-pub(crate) fn check(first: &[u8], again: &[u8], echo: Echo<'_>) -> Result<Option<Unstable>, Error> {
+pub(crate) fn check(
+    first: &[u8],
+    again: &[u8],
+    echo: Echo<'_>,
+) -> Result<Option<Unstable>, EncodeError> {
     if first == again {
         return Ok(None);
     }
     let tree = Tree::of(first)?;
-    let changes = |offset| Error::Changes { path: tree.path(offset) };
+    let changes = |offset| EncodeError::Changes { path: tree.path(offset) };
     let reordered_in = |again: &[u8]| {
         let mut reordered = Vec::new();
         compare(tree.root(), Tree::of(again)?.root(), &mut reordered).map_err(changes)?;
-        Ok::<_, Error>(BTreeMap::from_iter(reordered.into_iter().map(|it| (it.at, it.hash))))
+        Ok::<_, EncodeError>(BTreeMap::from_iter(reordered.into_iter().map(|it| (it.at, it.hash))))
     };
     let mut unexplained = reordered_in(again)?;
     // An item that loses the sign of its zero is sorted into another place.
@@ -49,7 +53,11 @@ pub(crate) fn check(first: &[u8], again: &[u8], echo: Echo<'_>) -> Result<Option
 
 /// Returns whether two drafts differ only in the order of maps among `doubts`, and so much that a
 /// trial would sort each of them. That saves the trials for most flattened hash maps.
-pub(super) fn is_shuffled(first: &[u8], again: &[u8], doubts: &[Doubt]) -> Result<bool, Error> {
+pub(super) fn is_shuffled(
+    first: &[u8],
+    again: &[u8],
+    doubts: &[Doubt],
+) -> Result<bool, EncodeError> {
     let (first, again, mut reordered) = (Tree::of(first)?, Tree::of(again)?, Vec::new());
     let doubts = BTreeMap::from_iter(doubts.iter().map(|doubt| (doubt.at, doubt)));
     let is_shuffled = |Reordered { at, indexes, .. }: &Reordered| {

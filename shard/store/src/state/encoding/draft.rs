@@ -1,11 +1,12 @@
 //! Turns what the [`Writer`] has written into bytes that are equal on all nodes.
 
 use super::difference;
+use super::error::EncodeError;
 use super::findings::Findings;
 use super::tree::{Tree, local_hash};
 use super::trials;
 use super::unstable::Unstable;
-use super::writer::{Error, Writer, Written};
+use super::writer::{Writer, Written};
 use crate::limits::REQUEST_DEPTH_MAX;
 use crate::state::panics::{catching, on_deep_stack};
 
@@ -24,22 +25,23 @@ impl Draft {
     pub(crate) fn write(
         bytes_max: usize,
         write: impl FnOnce(&mut Writer) -> Written,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, EncodeError> {
         let mut writer = Writer::new(bytes_max);
         write(&mut writer).map(|()| Self { bytes: writer.bytes, findings: writer.findings })
     }
 
-    fn echo_of(bytes: &[u8], echo: Echo<'_>) -> Result<Self, Error> {
-        catching(|| Self::write(usize::MAX, |it| echo(bytes, it))).map_err(Error::Undecodable)?
+    fn echo_of(bytes: &[u8], echo: Echo<'_>) -> Result<Self, EncodeError> {
+        catching(|| Self::write(usize::MAX, |it| echo(bytes, it)))
+            .map_err(|panic| EncodeError::Undecodable(panic.into()))?
     }
 
     /// Returns the bytes for an answer that is not hashed, so hash tables may stay unsorted.
-    pub(super) fn unsorted(self, echo: Echo<'_>) -> Result<Vec<u8>, Error> {
+    pub(super) fn unsorted(self, echo: Echo<'_>) -> Result<Vec<u8>, EncodeError> {
         if self.findings.extensions.is_empty() { Ok(self.bytes) } else { self.canonical(echo) }
     }
 
     /// Returns the bytes for a checkpoint: hash tables are sorted, and each scalar is as written.
-    pub(crate) fn sorted(&self, echo: Echo<'_>) -> Result<Vec<u8>, Error> {
+    pub(crate) fn sorted(&self, echo: Echo<'_>) -> Result<Vec<u8>, EncodeError> {
         if !self.findings.extensions.is_empty() {
             self.check_extensions(&Self::echo_of(&self.bytes, echo)?)?;
         }
@@ -53,7 +55,7 @@ impl Draft {
     /// Returns the bytes to hash. Hash tables are sorted, and each negative zero has the form that
     /// it takes after decoding, as on a node that has restarted.
     #[inline]
-    pub(crate) fn canonical(self, echo: Echo<'_>) -> Result<Vec<u8>, Error> {
+    pub(crate) fn canonical(self, echo: Echo<'_>) -> Result<Vec<u8>, EncodeError> {
         if !self.findings.need_echo() {
             return Ok(self.bytes);
         }
@@ -69,7 +71,7 @@ impl Draft {
     }
 
     /// Checks that decoding loses nothing.
-    pub(crate) fn read_back(&self, echo: Echo<'_>) -> Result<Option<Unstable>, Error> {
+    pub(crate) fn read_back(&self, echo: Echo<'_>) -> Result<Option<Unstable>, EncodeError> {
         let again = Self::echo_of(&self.bytes, echo)?;
         self.check_extensions(&again)?;
         if self.bytes == again.bytes
@@ -81,16 +83,16 @@ impl Draft {
     }
 
     /// An extension type is written as a list of two. A type that accepts anything keeps the list.
-    fn check_extensions(&self, again: &Self) -> Result<(), Error> {
+    fn check_extensions(&self, again: &Self) -> Result<(), EncodeError> {
         let (own, kept) = (&self.findings.extensions, &again.findings.extensions);
         match own.iter().find(|at| own.len() > kept.len() && kept.binary_search(at).is_err()) {
-            Some(lost) => Err(Error::Extension { path: Tree::of(&self.bytes)?.path(*lost) }),
+            Some(lost) => Err(EncodeError::Extension { path: Tree::of(&self.bytes)?.path(*lost) }),
             None => Ok(()),
         }
     }
 
     /// Returns a hash that ignores the order of hash tables. It is valid only within this process.
-    pub(crate) fn local_hash(&self) -> Result<u64, Error> {
+    pub(crate) fn local_hash(&self) -> Result<u64, EncodeError> {
         Ok(match self.findings.doubts.is_empty() {
             true => local_hash(&self.bytes),
             false => local_hash((self.bytes.len(), Tree::of(&self.bytes)?.root().fingerprint())),

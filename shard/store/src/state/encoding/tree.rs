@@ -4,8 +4,9 @@ use std::fmt::Write as _;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::ops::Range;
 
+use super::error::EncodeError;
 use super::spelling::{Spelling, is_negative_zero};
-use super::writer::{Error, Header};
+use super::writer::Header;
 use crate::msgpack::Head;
 
 /// An encoding, and where its lists and maps end. A scalar takes no memory.
@@ -17,12 +18,12 @@ pub(crate) struct Tree<'a> {
 
 impl<'a> Tree<'a> {
     /// Fails only if a `Serialize` has written a key without its value.
-    pub(crate) fn of(bytes: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn of(bytes: &'a [u8]) -> Result<Self, EncodeError> {
         // Each open collection, with the number of nodes that it still lacks.
         let (mut collections, mut open, mut at) = (Vec::new(), Vec::<(usize, usize)>::new(), 1);
         loop {
             let (head, length) =
-                Head::of(&bytes[at..]).map_err(|it| Error::Custom(it.to_string()))?;
+                Head::of(&bytes[at..]).map_err(|it| EncodeError::Custom(it.to_string()))?;
             open.last_mut().into_iter().for_each(|(_, lacking)| *lacking -= 1);
             if let Head::List(count) | Head::Map(count) = head {
                 let nodes = if head == Head::Map(count) { 2 * count } else { count };

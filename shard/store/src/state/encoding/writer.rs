@@ -10,11 +10,11 @@
 
 use std::any::{Any, type_name};
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::ops::Range;
 
 use serde::ser::{self, Serialize, Serializer};
 
+use super::error::EncodeError;
 use super::findings::{Doubt, FindingSource, Findings};
 use super::known_types::{Order, has_lock};
 use super::legacy::guessed::{Guesses, Site, has_random_order};
@@ -28,32 +28,7 @@ const NIL: u8 = 0xc0;
 /// Begins every marked encoding.
 pub(super) const MARKED: &[u8] = &[MARK];
 
-/// Why a value cannot be encoded. The text lacks a subject, which the caller puts in front.
-#[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error("has more than {0} bytes")]
-    TooLarge(usize),
-    #[error("is nested deeper than {VALUE_DEPTH_MAX} levels")]
-    TooDeep,
-    #[error("cannot be encoded: {0}")]
-    Custom(String),
-    #[error("cannot be decoded: {0}")]
-    Undecodable(String),
-    #[error(
-        "changes at `{path}` when it is decoded, so `Serialize` and `Deserialize` do not match"
-    )]
-    Changes { path: String },
-    #[error("has an extension type of MessagePack at `{path}`, which would become a list")]
-    Extension { path: String },
-}
-
-impl ser::Error for Error {
-    fn custom<T: Display>(message: T) -> Self {
-        Self::Custom(message.to_string())
-    }
-}
-
-pub(crate) type Written = Result<(), Error>;
+pub(crate) type Written = Result<(), EncodeError>;
 
 /// The serializer.
 pub(crate) struct Writer {
@@ -123,7 +98,7 @@ impl Writer {
         // `findings.depth` is the greatest depth so far, so only a new record can exceed the limit.
         if self.depth == self.findings.depth {
             if self.depth == VALUE_DEPTH_MAX {
-                return Err(Error::TooDeep);
+                return Err(EncodeError::TooDeep);
             }
             self.findings.depth += 1;
         }
@@ -134,7 +109,7 @@ impl Writer {
         value.serialize(&mut *self)?;
         self.depth -= 1;
         if self.bytes.len() > self.bytes_max {
-            Err(Error::TooLarge(self.bytes_max))
+            Err(EncodeError::TooLarge(self.bytes_max))
         } else {
             Ok(())
         }
@@ -142,7 +117,10 @@ impl Writer {
 
     /// Runs `write` for bytes that sorting may move later. No map is set aside meanwhile, because
     /// such maps are numbered by the order of their placeholders.
-    fn movable(&mut self, write: impl FnOnce(&mut Self) -> Written) -> Result<Range<usize>, Error> {
+    fn movable(
+        &mut self,
+        write: impl FnOnce(&mut Self) -> Written,
+    ) -> Result<Range<usize>, EncodeError> {
         let (start, maps) = (self.bytes.len(), self.maps.take());
         write(self)?;
         self.maps = maps;
@@ -150,7 +128,7 @@ impl Writer {
     }
 
     /// Appends the key of an entry. No hash table can be a key, so nothing in it is in doubt.
-    fn key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<Range<usize>, Error> {
+    fn key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<Range<usize>, EncodeError> {
         self.movable(|it| it.value(key)).inspect(|key| self.findings.drop_from(key.start))
     }
 
@@ -189,7 +167,7 @@ impl Writer {
     }
 
     #[inline]
-    fn variant(&mut self, name: &str) -> Result<&mut Self, Error> {
+    fn variant(&mut self, name: &str) -> Result<&mut Self, EncodeError> {
         Header::Map.write(1, &mut self.bytes);
         self.serialize_str(name).map(|()| self)
     }
@@ -226,7 +204,7 @@ macro_rules! scalars {
 
 impl<'a> Serializer for &'a mut Writer {
     type Ok = ();
-    type Error = Error;
+    type Error = EncodeError;
     type SerializeSeq = Items<'a>;
     type SerializeTuple = Items<'a>;
     type SerializeTupleStruct = Items<'a>;
@@ -298,16 +276,16 @@ impl<'a> Serializer for &'a mut Writer {
         self.variant(variant)?.value(value)
     }
 
-    fn serialize_seq(self, length: Option<usize>) -> Result<Items<'a>, Error> {
+    fn serialize_seq(self, length: Option<usize>) -> Result<Items<'a>, EncodeError> {
         let order = self.order_of(self.owner);
         Ok(Items { order, ..self.begin(Header::List, length.unwrap_or(0)) })
     }
 
-    fn serialize_tuple(self, length: usize) -> Result<Items<'a>, Error> {
+    fn serialize_tuple(self, length: usize) -> Result<Items<'a>, EncodeError> {
         Ok(self.begin(Header::List, length))
     }
 
-    fn serialize_tuple_struct(self, _: Name, length: usize) -> Result<Items<'a>, Error> {
+    fn serialize_tuple_struct(self, _: Name, length: usize) -> Result<Items<'a>, EncodeError> {
         self.serialize_tuple(length)
     }
 
@@ -317,17 +295,17 @@ impl<'a> Serializer for &'a mut Writer {
         _: u32,
         variant: Name,
         length: usize,
-    ) -> Result<Items<'a>, Error> {
+    ) -> Result<Items<'a>, EncodeError> {
         self.variant(variant)?.serialize_tuple(length)
     }
 
     #[inline]
-    fn serialize_map(self, length: Option<usize>) -> Result<Items<'a>, Error> {
+    fn serialize_map(self, length: Option<usize>) -> Result<Items<'a>, EncodeError> {
         Ok(self.begin(Header::Map, length.unwrap_or(0)))
     }
 
     #[inline]
-    fn serialize_struct(self, _: Name, length: usize) -> Result<Items<'a>, Error> {
+    fn serialize_struct(self, _: Name, length: usize) -> Result<Items<'a>, EncodeError> {
         self.serialize_map(Some(length))
     }
 
@@ -338,7 +316,7 @@ impl<'a> Serializer for &'a mut Writer {
         _: u32,
         variant: Name,
         length: usize,
-    ) -> Result<Items<'a>, Error> {
+    ) -> Result<Items<'a>, EncodeError> {
         self.variant(variant)?.serialize_map(Some(length))
     }
 
@@ -480,7 +458,7 @@ macro_rules! items {
     ($($state:ident::$method:ident($($name:ident)?) => $own:ident;)*) => {$(
         impl ser::$state for Items<'_> {
             type Ok = ();
-            type Error = Error;
+            type Error = EncodeError;
 
             fn $method<T: Serialize + ?Sized>(&mut self, $($name: Name,)? value: &T) -> Written {
                 self.$own($($name,)? value)
@@ -505,7 +483,7 @@ items! {
 
 impl ser::SerializeMap for Items<'_> {
     type Ok = ();
-    type Error = Error;
+    type Error = EncodeError;
 
     fn serialize_key<K: Serialize + ?Sized>(&mut self, key: &K) -> Written {
         self.enter(type_name::<K>(), "");

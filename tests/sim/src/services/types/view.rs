@@ -22,7 +22,8 @@ pub(crate) struct View {
 
 impl View {
     pub(crate) fn of<T: Replicated + Debug>(value: &T) -> Self {
-        let (encoded, deadline) = (wire::Encoding::Marked.encode(value), value.next_deadline());
+        let encoded = wire::Encoding::Marked.encode(value).map_err(|error| error.to_string());
+        let deadline = value.next_deadline();
         Self { encoded, deadline, text: without_signs_of_zero(&format!("{value:#?}")) }
     }
 

@@ -5,16 +5,18 @@ use std::io;
 use serde::Serialize;
 
 use super::canonical::Canonical;
-use crate::state::encoding::writer::Error;
+use crate::state::encoding::error::EncodeError;
 
-pub(crate) fn encode(value: &impl Serialize, bytes_max: usize) -> Result<Vec<u8>, Error> {
+pub(crate) fn encode(value: &impl Serialize, bytes_max: usize) -> Result<Vec<u8>, EncodeError> {
     let mut limited = Limited(Vec::with_capacity(64), bytes_max);
     match value
         .serialize(Canonical(&mut rmp_serde::Serializer::new(&mut limited).with_struct_map()))
     {
         Ok(()) => Ok(limited.0),
-        Err(rmp_serde::encode::Error::InvalidValueWrite(_)) => Err(Error::TooLarge(bytes_max)),
-        Err(error) => Err(Error::Custom(error.to_string())),
+        Err(rmp_serde::encode::Error::InvalidValueWrite(_)) => {
+            Err(EncodeError::TooLarge(bytes_max))
+        }
+        Err(error) => Err(EncodeError::Custom(error.to_string())),
     }
 }
 

@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 
 use super::guessed::{Guesses, Site, Trial};
 use crate::state::encoding::draft::Echo;
-use crate::state::encoding::writer::{Error, Writer, Written};
+use crate::state::encoding::error::EncodeError;
+use crate::state::encoding::writer::{Writer, Written};
 
 /// A hash table is too unlikely to keep the order of this many neighbouring entries.
 const NEIGHBOURS_AS_PROOF: usize = 128;
@@ -14,7 +15,7 @@ pub(crate) fn write(
     new_writer: &dyn Fn() -> Writer,
     write: &dyn Fn(&mut Writer) -> Written,
     echo: Echo<'_>,
-) -> Result<Writer, Error> {
+) -> Result<Writer, EncodeError> {
     let run = |trial| {
         let mut writer = new_writer();
         writer.guesses = Some(Box::new(Guesses { trial, ..Guesses::default() }));
@@ -59,7 +60,3 @@ pub(crate) fn is_read_back(original: &[u8], again: &[u8]) -> bool {
     };
     original == again || counts(original) == counts(again)
 }
-
-/// Ends the message about a value that [is not read back](is_read_back).
-pub(crate) const CHANGES: &str =
-    "decoding changes it, so its `Serialize` and `Deserialize` do not match";
