@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 
 use quorate::state::{Effect, EffectHandler};
+use quorate_services::state::EffectError;
 use quorate_shard::state::wire::Request;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -14,16 +15,17 @@ use tokio::sync::oneshot;
 /// Each running call has a thread. A runner has at most 1,024, and they may need further ones.
 const THREADS_MAX: usize = 2048;
 
-static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+static RUNTIME: LazyLock<Result<Runtime, Arc<io::Error>>> = LazyLock::new(|| {
     Builder::new_multi_thread()
         .max_blocking_threads(THREADS_MAX)
         .thread_name("quorate-effects")
         .enable_all()
         .build()
+        .map_err(Arc::new)
 });
 
 /// The command that a handler has returned, or why it cannot be encoded.
-type Command = Result<Request, String>;
+type Command = Result<Request, quorate::Error>;
 
 pub(crate) struct OnOwnThreads<H>(Arc<H>);
 
@@ -37,23 +39,20 @@ impl<V: Send + 'static, H: EffectHandler<V>> EffectHandler<V> for OnOwnThreads<H
     fn call(
         &self,
         effect: Effect<V>,
-    ) -> Pin<Box<dyn Future<Output = Result<Option<Command>, String>> + Send>> {
+    ) -> Pin<Box<dyn Future<Output = Result<Option<Command>, EffectError>> + Send>> {
         let handler = Arc::clone(&self.0);
         Box::pin(async move {
             let runtime =
-                RUNTIME.as_ref().map_err(|error| format!("cannot start threads: {error}"))?;
+                RUNTIME.as_ref().map_err(|error| EffectError::Threads(Arc::clone(error)))?;
             // Dropping the sender cancels the call.
             let (_wanted, cancelled) = oneshot::channel::<()>();
             let call = async move {
                 tokio::select! {
                     ended = handler.call(effect) => ended,
-                    _ = cancelled => Err("the call was cancelled".into()),
+                    _ = cancelled => Err(EffectError::Cancelled),
                 }
             };
-            runtime
-                .spawn_blocking(|| runtime.handle().block_on(call))
-                .await
-                .map_err(|error| error.to_string())?
+            runtime.spawn_blocking(|| runtime.handle().block_on(call)).await?
         })
     }
 }

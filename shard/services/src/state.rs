@@ -23,7 +23,7 @@ pub use activator::Activator;
 pub use commands::{AppliedCommand, Commands};
 pub use database::handle::Link;
 pub use database::queries::{LocalQueries, Queries};
-pub use effects::handler::{Effect, EffectHandler, WithCommand};
+pub use effects::handler::{Effect, EffectError, EffectHandler, WithCommand};
 pub use effects::{run_effects, run_effects_until};
 pub use state::State;
 pub use states::States;

@@ -19,7 +19,7 @@ use quorate_shard::state::{Emits, wire};
 use tokio::sync::Notify;
 
 use self::election::Election;
-use self::handler::{Effect, EffectHandler, Running};
+use self::handler::{Effect, EffectError, EffectHandler, Running};
 use self::scheduler::Scheduler;
 use self::turn::Handle;
 use crate::lock::Locks;
@@ -105,11 +105,9 @@ fn handle<T: Emits>(
             (Untyped::new(kv.clone(), &namespace, T::NAME), Arc::clone(&unreadable));
         Box::pin(async move {
             let (value, is_whole) = decoded.inspect_err(|_| unreadable.notify_one())?;
-            if !is_whole && outbox.is_newer_than::<T>().await.map_err(|it| it.to_string())? {
+            if !is_whole && outbox.is_newer_than::<T>().await.map_err(EffectError::VersionQuery)? {
                 unreadable.notify_one();
-                return Err(
-                    "this program may ignore a part of it; run the program of the nodes".into()
-                );
+                return Err(EffectError::Outdated);
             }
             handler.call(Effect { id, namespace, value }).await
         })
@@ -117,9 +115,8 @@ fn handle<T: Emits>(
 }
 
 /// Decodes an effect, and returns whether the value has all of it. serde skips unknown fields.
-fn decode<T: Emits>(encoded: &[u8]) -> Result<(T::Effect, bool), String> {
-    let value =
-        wire::decode(encoded).map_err(|it| format!("this program cannot decode it: {it}"))?;
+fn decode<T: Emits>(encoded: &[u8]) -> Result<(T::Effect, bool), wire::DecodeError> {
+    let value = wire::decode(encoded)?;
     let is_whole = wire::Encoding::of(encoded).encode(&value).is_ok_and(|again| again == encoded);
     Ok((value, is_whole))
 }

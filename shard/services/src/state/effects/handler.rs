@@ -1,17 +1,57 @@
 //! The application's function that runs an effect.
 
 use std::fmt::{self, Display};
+use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 
-use quorate_replicator::ShardKey;
+use quorate_replicator::{Error, ShardKey};
 use quorate_shard::state::Emits;
-use quorate_shard::state::wire::Request;
+use quorate_shard::state::wire::{DecodeError, Request};
+use tokio::task::JoinError;
 
-/// A call of a handler, which ends with its command, or with the text of its error.
-pub(super) type Running = Pin<Box<dyn Future<Output = Result<Option<Command>, String>> + Send>>;
+/// A call of a handler, which ends with its command or with its error.
+pub(super) type Running =
+    Pin<Box<dyn Future<Output = Result<Option<Command>, EffectError>> + Send>>;
 
 /// The command that a handler has returned, or why it cannot be encoded.
-pub(super) type Command = Result<Request, String>;
+pub(super) type Command = Result<Request, Error>;
+
+/// Why an attempt to run an effect has failed. The runner reports the failure, and retries.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EffectError {
+    /// The application's handler has returned an error.
+    #[error("{message}")]
+    Handler {
+        /// The text of the error, whose type need not be more than `Display`.
+        message: String,
+    },
+    /// This program cannot decode the effect.
+    #[error("this program cannot decode it: {0}")]
+    Undecodable(#[from] DecodeError),
+    /// The nodes run a newer program, and decoding has dropped a part of the effect.
+    #[error("this program may ignore a part of it; run the program of the nodes")]
+    Outdated,
+    /// The runner could not ask the nodes for the version of their program.
+    #[error(transparent)]
+    VersionQuery(Error),
+    /// The threads that run the handlers could not be started.
+    #[error("cannot start threads: {0}")]
+    Threads(#[source] Arc<io::Error>),
+    /// The runner no longer waits for the call.
+    #[error("the call was cancelled")]
+    Cancelled,
+    /// The task of the call has panicked, or was aborted.
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
+
+impl EffectError {
+    fn of_handler(error: impl Display) -> Self {
+        Self::Handler { message: error.to_string() }
+    }
+}
 
 /// An effect, as its handler gets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +83,7 @@ where
 {
     fn call(&self, effect: Effect<V>) -> Running {
         let running = self(effect);
-        Box::pin(async { running.await.map(|()| None).map_err(|error| error.to_string()) })
+        Box::pin(async { running.await.map(|()| None).map_err(EffectError::of_handler) })
     }
 }
 
@@ -64,8 +104,8 @@ impl<T: Emits> WithCommand<T> {
         Self(Box::new(move |effect| {
             let running = handler(effect);
             Box::pin(async {
-                let command = running.await.map_err(|error| error.to_string())?;
-                Ok(command.map(|command| Request::of(&command).map_err(|error| error.to_string())))
+                let command = running.await.map_err(EffectError::of_handler)?;
+                Ok(command.map(|command| Request::of(&command)))
             })
         }))
     }

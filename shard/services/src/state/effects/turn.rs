@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Bytes, Error, ErrorKind, ShardKey};
+use quorate_replicator::{Bytes, Error, ShardKey};
 use quorate_shard::state::wire::EffectId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::handler::{Command, Running};
+use super::handler::{Command, EffectError, Running};
 use crate::state::untyped::Untyped;
 
 /// The length of a turn. No call starts later than this after the outbox was read, because an
@@ -31,8 +31,8 @@ pub(super) struct Handled {
 /// Why a turn has ended early.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    #[error("{cause:.400} (id {id})")]
-    Handler { id: String, cause: String },
+    #[error("{:.400} (id {id})", .cause.to_string())]
+    Handler { id: String, cause: EffectError },
     #[error("the handler's command is not applied: {:.400} (id {id})", .error.to_string())]
     Command { id: String, error: Error },
     #[error(transparent)]
@@ -93,7 +93,7 @@ impl Turn {
         async move {
             let ended = task.join_next().await.expect("the set has a task");
             ended
-                .map_err(|it| it.to_string())
+                .map_err(EffectError::Task)
                 .flatten()
                 .map_err(|cause| Failure::Handler { id, cause })
         }
@@ -121,9 +121,10 @@ impl Turn {
             None => {}
             Some(Handled { id, command: None }) => drop(self.outbox.remove_effects(*id).await?),
             Some(Handled { id, command: Some(command) }) => {
-                let completed = match command.clone() {
-                    Ok(command) => self.outbox.complete_effect(*id, command).await,
-                    Err(problem) => Err(Error::new(ErrorKind::Invalid, problem)),
+                let completed = match command {
+                    Ok(command) => self.outbox.complete_effect(*id, command.clone()).await,
+                    // The next turn reports the error again, and `Error` cannot be cloned.
+                    Err(error) => Err(Error::new(error.kind(), error.to_string())),
                 };
                 completed.map_err(|error| Failure::Command { id: self.text(*id), error })?;
             }
