@@ -105,7 +105,7 @@ impl<'a> BulkTransfer<'a> {
         while offset < self.offer.bytes {
             let chunk = match self.read(offset).await {
                 Ok(chunk) => chunk,
-                Err(reason) => return Ok(Err(BulkError::Source(reason))),
+                Err(error) => return Ok(Err(error)),
             };
             offset += chunk.len() as u64;
             tokio::select! {
@@ -127,15 +127,15 @@ impl<'a> BulkTransfer<'a> {
     }
 
     /// Reads the next chunk from the source and checks its length.
-    async fn read(&self, offset: u64) -> Result<Bytes, String> {
+    async fn read(&self, offset: u64) -> Result<Bytes, BulkError> {
         let left = usize::try_from(self.offer.bytes - offset).unwrap_or(usize::MAX);
         let bytes_max = self.network.config.bulk_chunk_bytes.clamp(1, left);
-        let chunk = self.source.read(offset, bytes_max).await?;
+        let chunk = self.source.read(offset, bytes_max).await.map_err(BulkError::Source)?;
         if chunk.is_empty() || chunk.len() > bytes_max {
-            return Err(format!(
+            return Err(BulkError::Source(format!(
                 "the source returned {} bytes at offset {offset}; expected 1 to {bytes_max}",
                 chunk.len()
-            ));
+            )));
         }
         Ok(chunk)
     }

@@ -151,10 +151,12 @@ async fn admit(
 ) -> Result<Option<Admitted>, Option<String>> {
     let connection = connecting.await.map_err(|error| lost("the dialler", &error))?;
     let away = |code, reason| reject(&connection, code, reason);
-    let certified = proved(&*connection).map_err(|reason| away(CloseCode::Greeting, reason))?;
+    let certified =
+        proved(&*connection).map_err(|error| away(CloseCode::Greeting, error.to_string()))?;
     match &certified.subject {
         Subject::Node { node: id, .. } => {
-            let member = || member(node, *id).map_err(|reason| away(CloseCode::NotAPeer, reason));
+            let member =
+                || member(node, *id).map_err(|error| away(CloseCode::NotAPeer, error.to_string()));
             let introductions =
                 node.introductions().filter(|_| introduce::has_secret(node, &*connection));
             let decoder = match introductions {
@@ -187,18 +189,26 @@ async fn admit(
     }
 }
 
+/// Why a node with a valid TLS certificate may not connect.
+#[derive(Debug, thiserror::Error)]
+enum NotAPeer {
+    #[error("the dialler presented this node's own certificate; is {id} running twice?")]
+    OwnCertificate { id: NodeId },
+    #[error("{id} is not a peer of {me}; the leader adds each new node with the secret")]
+    AwaitsLeader { id: NodeId, me: NodeId },
+    #[error("{id} is not a peer of {me}; add it to the members first")]
+    AwaitsOperator { id: NodeId, me: NodeId },
+}
+
 /// Returns the peer with this id, or the reason to refuse the node.
-fn member(node: &Node, id: NodeId) -> Result<Arc<Peer>, String> {
+fn member(node: &Node, id: NodeId) -> Result<Arc<Peer>, NotAPeer> {
     node.peer(id).ok_or_else(|| {
         if id == node.id {
-            format!("the dialler presented this node's own certificate; is {id} running twice?")
+            NotAPeer::OwnCertificate { id }
         } else if node.introductions().is_some() {
-            format!(
-                "{id} is not a peer of {}; the leader adds each new node with the secret",
-                node.id
-            )
+            NotAPeer::AwaitsLeader { id, me: node.id }
         } else {
-            format!("{id} is not a peer of {}; add it to the members first", node.id)
+            NotAPeer::AwaitsOperator { id, me: node.id }
         }
     })
 }
@@ -225,9 +235,9 @@ async fn greet_client(
     let theirs = ClientHello::decode(first.body).map_err(|error| failed(error.into()))?;
     theirs
         .check(node.cluster, name)
-        .map_err(|reason| reject(connection, CloseCode::Greeting, reason))?;
+        .map_err(|error| reject(connection, CloseCode::Greeting, error.to_string()))?;
     let guard = serve_clients::register(node, connection, name, not_after, clients)
-        .map_err(|reason| reject(connection, CloseCode::Full, reason))?;
+        .map_err(|error| reject(connection, CloseCode::Full, error.to_string()))?;
     connection.admit(Remote::Client, &node.limits);
     Ok(Admitted { remote: RemoteKind::Client(guard), send, hello: node.welcome().encode() })
 }
@@ -245,7 +255,7 @@ fn greet_peer(
     let theirs = Hello::decode(body).map_err(|error| failed(error.into()))?;
     theirs
         .check(node.cluster, id, node.id)
-        .map_err(|reason| reject(connection, CloseCode::Greeting, reason))?;
+        .map_err(|error| reject(connection, CloseCode::Greeting, error.to_string()))?;
     if let Some(reason) = duplicates::reason_to_wait(node, peer) {
         return Err(reject(connection, CloseCode::Superseded, reason));
     }

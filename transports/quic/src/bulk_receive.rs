@@ -122,8 +122,18 @@ async fn take(
             send.finish();
             Ok(())
         }
-        Err(reason) => refuse(send, &reason).await,
+        Err(error) => refuse(send, &error.to_string()).await,
     }
+}
+
+/// Why a complete body is refused.
+#[derive(Debug, thiserror::Error)]
+enum FinishError {
+    /// The result of [`BulkSink::finish`].
+    #[error("{reason}")]
+    Sink { reason: String },
+    #[error("the receiver is shutting down")]
+    ShuttingDown,
 }
 
 /// Finishes a body in a separate task. The sink's contract requires that this completes even if the
@@ -133,15 +143,15 @@ async fn finish(
     sink: Box<dyn BulkSink>,
     turn: Turn,
     transfer: TransferGuard,
-) -> Result<(), String> {
+) -> Result<(), FinishError> {
     let (done, result) = oneshot::channel();
     node.spawn(async move {
-        let result = sink.finish().await;
+        let result = sink.finish().await.map_err(|reason| FinishError::Sink { reason });
         drop((turn, transfer));
         // The caller may have been cancelled.
         let _ = done.send(result);
     });
-    result.await.unwrap_or_else(|_| Err("the receiver is shutting down".into()))
+    result.await.unwrap_or(Err(FinishError::ShuttingDown))
 }
 
 async fn refuse(mut send: Box<dyn SendStream>, reason: &str) -> Result<(), StreamError> {

@@ -118,7 +118,7 @@ impl<P: Protocol + Default> NetworkClient<P> {
     ///
     /// The identity belongs to a node, or the limits are invalid.
     pub fn new(identity: Identity, limits: Limits) -> Result<Self, NetworkError> {
-        limits.check().map_err(|problem| NetworkError::Config { problem })?;
+        limits.check()?;
         let Subject::Client { name, .. } = identity.subject() else {
             let name = identity.subject().short_name();
             let problem = format!(
@@ -215,9 +215,10 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
     }
 
     async fn find(&self, address: &str) -> Result<ClientLink, ConnectError> {
-        let mut found = lookup(address)
-            .await
-            .map_err(|problem| ConnectError::Address { address: address.into(), problem })?;
+        let mut found = lookup(address).await.map_err(|error| ConnectError::Address {
+            address: address.into(),
+            problem: error.to_string(),
+        })?;
         found.sort_by_key(SocketAddr::is_ipv6);
         dial_any(&found, &|at| self.dial(address, at)).await
     }
@@ -260,7 +261,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
         let theirs = Welcome::decode(body).map_err(|error| failed(error.into()))?;
         theirs
             .check(cluster, node)
-            .map_err(|description| away(CloseCode::Greeting, description))?;
+            .map_err(|error| away(CloseCode::Greeting, error.to_string()))?;
 
         let (alive, gone) = oneshot::channel();
         let watched = Arc::clone(&connection);

@@ -31,6 +31,14 @@ pub trait Clients: fmt::Debug + Send + Sync + 'static {
     async fn serve(&self, client: &ClientName, lane: Lane);
 }
 
+/// The refusal of a client by a node that has no connection to spare.
+#[derive(Debug, thiserror::Error)]
+#[error("{node} serves {max} clients already (limits.clients_max); dial another node")]
+pub(crate) struct ClientsFull {
+    node: NodeId,
+    max: usize,
+}
+
 /// The clients that are connected.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectedClients {
@@ -41,7 +49,12 @@ pub(crate) struct ConnectedClients {
 impl ConnectedClients {
     /// Ensures that `node` can serve another connection of client `name`, or returns the reason to
     /// refuse it. At the limit `max`, this may evict a connection of the client that has the most.
-    pub(crate) fn make_room(&mut self, node: NodeId, name: &str, max: usize) -> Result<(), String> {
+    pub(crate) fn make_room(
+        &mut self,
+        node: NodeId,
+        name: &str,
+        max: usize,
+    ) -> Result<(), ClientsFull> {
         if self.present.len() < max {
             return Ok(());
         }
@@ -49,11 +62,7 @@ impl ConnectedClients {
             self.present.iter().map(|(number, connected)| (*number, connected.name.as_str()));
         let displaced = oldest_of_largest_holder(held, name)
             .and_then(|number| self.present.remove(&number))
-            .ok_or_else(|| {
-                format!(
-                    "{node} serves {max} clients already (limits.clients_max); dial another node"
-                )
-            })?;
+            .ok_or(ClientsFull { node, max })?;
         let reason = format!(
             "client {} has most of the {max} connections that {node} serves (limits.clients_max), \
              so this one is closed to admit another client",
@@ -82,7 +91,7 @@ impl ConnectedClients {
     pub(crate) fn close_distrusted(&self, identity: &crate::Identity) {
         for carrier in self.present.values().map(|connected| &connected.carrier) {
             if let Err(reason) = identity.trusts_chain_for(&carrier.connection.certificates()) {
-                carrier.end(CloseCode::Distrusted, &reason);
+                carrier.end(CloseCode::Distrusted, &reason.to_string());
             }
         }
     }

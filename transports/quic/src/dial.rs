@@ -170,7 +170,8 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
     let hello = node.hello(peer.id, attempt).encode();
     let body = greet(&connection, hello, Kind::Hello, node.limits.stall_timeout).await;
     let theirs = body.and_then(|body| Ok(Hello::decode(body)?)).map_err(&failed)?;
-    if let Err(reason) = theirs.check(node.cluster, peer.id, node.id) {
+    if let Err(error) = theirs.check(node.cluster, peer.id, node.id) {
+        let reason = error.to_string();
         connection.close(CloseCode::Greeting, &reason);
         return Err(because(reason));
     }

@@ -12,6 +12,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::revocation::is_revoked_for_clients;
+use crate::trust_error::{Distrust, TrustError};
 use crate::verifier::is_authority_as_client;
 use crate::{CertificateInfo, CredentialError, Identity, Subject, certificate, files, pem};
 
@@ -67,7 +68,7 @@ impl ForeignAuthorities {
         &self,
         chain: &[CertificateDer<'_>],
         node: &Identity,
-    ) -> Option<Result<(Option<Subject>, Duration), String>> {
+    ) -> Option<Result<(Option<Subject>, Duration), TrustError>> {
         let (first, others) = chain.split_first()?;
         let mut info = CertificateInfo::from_der(first).ok()?;
         // Use only the mapped name, because an external authority could put any of the cluster's
@@ -83,9 +84,7 @@ impl ForeignAuthorities {
             let verified = match verifier.verify_client_cert(first, others, UnixTime::now()) {
                 Err(error) if is_authority_as_client(&error) && listed == first => Ok(()),
                 Ok(_) if !may_issue && listed != first => {
-                    let advice = "it is no authority, or its name is in etcd.client_names";
-                    reason =
-                        Some(format!("CN={} may not issue certificates: {advice}", info.issuer));
+                    reason = Some(Distrust::ForeignMayNotIssue { issuer: info.issuer.clone() });
                     continue;
                 }
                 verified => verified.map(drop),
@@ -95,11 +94,11 @@ impl ForeignAuthorities {
                     let left = info.not_after.duration_since(SystemTime::now()).ok()?;
                     return Some(Ok((info.subject, left)));
                 }
-                Ok(()) => format!("the certificate of CN={} is revoked", info.common_name),
+                Ok(()) => Distrust::ForeignRevoked { common_name: info.common_name.clone() },
                 Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => continue,
                 Err(error) => node.verifier.explain(first, &error),
             });
         }
-        reason.map(Err)
+        reason.map(TrustError).map(Err)
     }
 }

@@ -15,6 +15,22 @@ use crate::protocol::{Connection, SendStream};
 /// The version of the stream protocol. The ALPN version separately defines the hello format.
 pub(crate) const PROTOCOL: u32 = 1;
 
+/// Why a well-formed hello is refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HelloError {
+    #[error(
+        "{who} speaks version {protocol} of the protocol, the other end speaks {PROTOCOL}; upgrade \
+         the older one"
+    )]
+    OtherProtocol { who: String, protocol: u32 },
+    #[error("{who} claims to be in cluster {said}, but its certificate is for {certified}")]
+    OtherCluster { who: String, said: ClusterId, certified: ClusterId },
+    #[error("the certificate belongs to {certified}, but the hello names {said}")]
+    OtherName { certified: String, said: String },
+    #[error("{node} tried to reach {to}, but this is {me}; check its table of peers")]
+    OtherReceiver { node: NodeId, to: NodeId, me: NodeId },
+}
+
 /// Identifies a node to a peer.
 ///
 /// The TLS certificate already proves the node and the cluster. The hello repeats them so that both
@@ -58,14 +74,16 @@ impl Hello {
     }
 
     /// Checks a hello that `me` received from the authenticated `node`.
-    pub(crate) fn check(&self, cluster: ClusterId, node: NodeId, me: NodeId) -> Result<(), String> {
+    pub(crate) fn check(
+        &self,
+        cluster: ClusterId,
+        node: NodeId,
+        me: NodeId,
+    ) -> Result<(), HelloError> {
         check(&node, self.protocol, self.cluster, cluster)?;
         check_name(&node, &self.node)?;
         if self.to != me {
-            let to = self.to;
-            return Err(format!(
-                "{node} tried to reach {to}, but this is {me}; check its table of peers"
-            ));
+            return Err(HelloError::OtherReceiver { node, to: self.to, me });
         }
         Ok(())
     }
@@ -98,7 +116,7 @@ impl ClientHello {
     }
 
     /// Checks a hello from the authenticated client `name`.
-    pub(crate) fn check(&self, cluster: ClusterId, name: &str) -> Result<(), String> {
+    pub(crate) fn check(&self, cluster: ClusterId, name: &str) -> Result<(), HelloError> {
         let who = format!("client {name}");
         check(&who, self.protocol, self.cluster, cluster)?;
         check_name(&who, &format!("client {}", self.name))
@@ -140,7 +158,7 @@ impl Welcome {
     }
 
     /// Checks a welcome from the authenticated `node`.
-    pub(crate) fn check(&self, cluster: ClusterId, node: NodeId) -> Result<(), String> {
+    pub(crate) fn check(&self, cluster: ClusterId, node: NodeId) -> Result<(), HelloError> {
         check(&node, self.protocol, self.cluster, cluster)?;
         check_name(&node, &self.node)
     }
@@ -197,25 +215,24 @@ fn check(
     protocol: u32,
     theirs: ClusterId,
     cluster: ClusterId,
-) -> Result<(), String> {
+) -> Result<(), HelloError> {
     if protocol != PROTOCOL {
-        return Err(format!(
-            "{who} speaks version {protocol} of the protocol, the other end speaks {PROTOCOL}; \
-             upgrade the older one"
-        ));
+        return Err(HelloError::OtherProtocol { who: who.to_string(), protocol });
     }
     if theirs != cluster {
-        return Err(format!(
-            "{who} claims to be in cluster {theirs}, but its certificate is for {cluster}"
-        ));
+        return Err(HelloError::OtherCluster {
+            who: who.to_string(),
+            said: theirs,
+            certified: cluster,
+        });
     }
     Ok(())
 }
 
-fn check_name<T: Display + PartialEq>(certified: &T, said: &T) -> Result<(), String> {
+fn check_name<T: Display + PartialEq>(certified: &T, said: &T) -> Result<(), HelloError> {
     if said == certified {
         Ok(())
     } else {
-        Err(format!("the certificate belongs to {certified}, but the hello names {said}"))
+        Err(HelloError::OtherName { certified: certified.to_string(), said: said.to_string() })
     }
 }

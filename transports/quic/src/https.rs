@@ -108,10 +108,7 @@ impl ClientCertVerifier for OptionalClient {
         self.node.verifier.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
             let chain = [std::slice::from_ref(end_entity), intermediates].concat();
             let checked = self.foreign.as_ref().and_then(|it| it.check(&chain, &self.node));
-            checked
-                .ok_or(error)?
-                .map(|_| ClientCertVerified::assertion())
-                .map_err(|it| rejection(&it))
+            checked.ok_or(error)?.map(|_| ClientCertVerified::assertion()).map_err(rejection)
         })
     }
 

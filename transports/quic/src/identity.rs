@@ -15,6 +15,7 @@ use rustls::sign::CertifiedKey;
 use crate::authority::Issued;
 use crate::certificate::{self, Certified};
 use crate::pem::{self, certificates};
+use crate::trust_error::{Distrust, TrustError};
 use crate::verifier::PeerVerifier;
 use crate::{CertificateInfo, CredentialError, Secret, Subject, files};
 
@@ -76,7 +77,7 @@ impl Identity {
         let (authority, authority_warning) =
             of_authority.into_iter().chain(of_issuer).min_by_key(|(end, _)| *end).unwrap_or(own);
         let verifier = PeerVerifier::new(certified.subject.cluster(), &authorities, &provider)?;
-        verifier.check_own(&key.cert).map_err(unusable)?;
+        verifier.check_own(&key.cert).map_err(|cause| unusable(cause.to_string()))?;
         Ok(Self {
             key: Arc::new(key),
             verifier: Arc::new(verifier),
@@ -136,28 +137,27 @@ impl Identity {
     /// authority is no longer listed.
     // Hidden, because only the HTTP server needs it.
     #[doc(hidden)]
-    pub fn trusts_for(&self, der: &[u8]) -> Result<Duration, String> {
-        self.trusts_chain_for(&[der.into()])
+    pub fn trusts_for(&self, der: &[u8]) -> Result<Duration, TrustError> {
+        self.trusts_chain_for(&[der.into()]).map_err(TrustError)
     }
 
     /// Like [`trusts_for`](Self::trusts_for), for a certificate with its intermediates.
     pub(crate) fn trusts_chain_for(
         &self,
         chain: &[CertificateDer<'_>],
-    ) -> Result<Duration, String> {
-        let der = chain.first().ok_or("it presented no certificate")?;
-        let Certified { subject, not_after, .. } =
-            Certified::read(der).map_err(|error| error.to_string())?;
+    ) -> Result<Duration, Distrust> {
+        let der = chain.first().ok_or(Distrust::NonePresented)?;
+        let Certified { subject, not_after, .. } = Certified::read(der)?;
         let Ok(left) = not_after.duration_since(SystemTime::now()) else {
             let name = subject.short_name();
             let who = match subject {
                 Subject::Node { .. } => name,
                 Subject::Client { .. } => format!("client {name}"),
             };
-            return Err(format!("the certificate that {who} presented has expired"));
+            return Err(Distrust::ExpiredAfterHandshake { who });
         };
         let trust = self.verifier.check_again(chain);
-        Ok(left.min(trust.map_err(|reason| certificate::printable(&reason))?.left))
+        Ok(left.min(trust.map_err(|cause| Distrust::AfterHandshake(Box::new(cause)))?.left))
     }
 
     /// Returns an identity that also refuses the [keys](crate::CertificateInfo::key_id) in

@@ -4,6 +4,7 @@
 //! address. Each introduction has a connection of its own. The transport does not read the message.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -12,10 +13,32 @@ use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::greet;
 use crate::introductions::Introductions;
-use crate::names::lookup;
+use crate::names::{AddressError, lookup};
 use crate::node::Node;
-use crate::protocol::{CloseCode, Connection, SendStream};
+use crate::protocol::{CloseCode, Connection, ConnectionError, SendStream};
 use crate::resolve::fitting;
+
+/// Why an introduction got no answer. The message names the address.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct IntroductionError(pub(crate) Unanswered);
+
+/// The causes of an [`IntroductionError`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unanswered {
+    #[error("this node is shutting down")]
+    ShuttingDown,
+    #[error("{address} {cause}")]
+    Address { address: String, cause: AddressError },
+    #[error("{}", explain::lost(.address, .cause))]
+    Lost { address: String, cause: ConnectionError },
+    #[error("{address} sent no valid answer: {cause}")]
+    Invalid { address: String, cause: StreamError },
+    #[error("the node at {address} runs without the cluster's secret")]
+    NoSecret { address: String },
+    #[error("{address} does not answer within {within:?}; {advice}")]
+    TimedOut { address: String, within: Duration, advice: &'static str },
+}
 
 /// Returns whether the remote end has proved in the TLS handshake that it has the secret.
 pub(crate) fn has_secret(node: &Node, connection: &dyn Connection) -> bool {
@@ -24,23 +47,28 @@ pub(crate) fn has_secret(node: &Node, connection: &dyn Connection) -> bool {
 }
 
 /// Sends `message` to the node at `address`, and returns its answer.
-pub(crate) async fn introduce(node: &Node, address: &str, message: &[u8]) -> Result<Bytes, String> {
-    let endpoint = node.endpoint().ok_or("this node is shutting down")?;
+pub(crate) async fn introduce(
+    node: &Node,
+    address: &str,
+    message: &[u8],
+) -> Result<Bytes, Unanswered> {
+    let endpoint = node.endpoint().ok_or(Unanswered::ShuttingDown)?;
     // A name may have addresses that do not answer, so each call takes a random one.
     let at = lookup(address).await;
     let at = at.and_then(|found| fitting(&found, node.listens_on, fastrand::usize(..)));
-    let at = at.map_err(|problem| format!("{address} {problem}"))?;
-    let connection = endpoint.connect(at).await.map_err(|error| explain::lost(address, &error))?;
+    let at = at.map_err(|cause| Unanswered::Address { address: address.into(), cause })?;
+    let lost = |cause| Unanswered::Lost { address: address.into(), cause };
+    let connection = endpoint.connect(at).await.map_err(lost)?;
     let (message, stall_timeout) = (frame(Kind::Introduction, message), node.limits.stall_timeout);
     let answer =
         match has_secret(node, &*connection) {
             true => greet(&connection, message, Kind::Introduction, stall_timeout).await.map_err(
                 |error| match error {
-                    StreamError::Lost(error) => explain::lost(address, &error),
-                    other => format!("{address} sent no valid answer: {other}"),
+                    StreamError::Lost(cause) => lost(cause),
+                    cause => Unanswered::Invalid { address: address.into(), cause },
                 },
             ),
-            false => Err(format!("the node at {address} runs without the cluster's secret")),
+            false => Err(Unanswered::NoSecret { address: address.into() }),
         };
     // With an empty reason, the remote end reports no failure.
     connection.close(CloseCode::Closed, "");
@@ -61,6 +89,6 @@ pub(crate) async fn answer(
             send.finish();
             connection.closed().await;
         }
-        Err(reason) => connection.close(CloseCode::Greeting, &reason),
+        Err(refusal) => connection.close(CloseCode::Greeting, &refusal.to_string()),
     }
 }

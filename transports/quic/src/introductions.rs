@@ -14,5 +14,23 @@ pub trait Introductions: Debug + Send + Sync {
     /// # Errors
     ///
     /// The message is malformed, or the node is not ready to answer.
-    fn answer(&self, message: &[u8]) -> Result<Bytes, String>;
+    fn answer(&self, message: &[u8]) -> Result<Bytes, IntroductionRefusal>;
+}
+
+/// Why a node does not answer an introduction. The dialler gets the message as a close reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum IntroductionRefusal {
+    /// The introduction cannot be decoded.
+    #[error("{problem}")]
+    Malformed {
+        /// The reason that the decoder gives.
+        problem: &'static str,
+    },
+    /// The node runs no driver, because its data is corrupt.
+    #[error("its data is damaged, and it waits for a quorum of the other nodes")]
+    Damaged,
+    /// The node is closing.
+    #[error("the node is shutting down")]
+    ShuttingDown,
 }

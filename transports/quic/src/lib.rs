@@ -100,6 +100,7 @@ pub mod tcp;
 mod throttle;
 mod tls;
 mod transport;
+mod trust_error;
 mod verifier;
 mod wire;
 
@@ -113,7 +114,8 @@ pub use credential_error::CredentialError;
 pub use error::NetworkError;
 pub use foreign::ForeignAuthorities;
 pub use identity::{Expiry, Identity};
-pub use introductions::{INTRODUCTION_BYTES_MAX, Introductions};
+pub use introduce::IntroductionError;
+pub use introductions::{INTRODUCTION_BYTES_MAX, IntroductionRefusal, Introductions};
 pub use lane::{Lane, LaneError, LaneReceiver, LaneSender};
 pub use limits::{CongestionControl, Limits};
 pub use quic::{Quic, QuicClient, QuicTransport};
@@ -122,6 +124,7 @@ pub use secret::Secret;
 pub use status::{ClientStatus, Direction, NetworkStatus, PeerStatus, Refusal, TransferStatus};
 pub use subject::{CLIENT_NAME_BYTES_MAX, ClientName, Subject, SubjectError};
 pub use transport::NetworkTransport;
+pub use trust_error::TrustError;
 pub use {
     certificate::sha256_hex, names::need_ipv6, renewals::Renewals, revocation::client_revocation,
     status::Refusals,

@@ -5,6 +5,8 @@ use std::time::Duration;
 use quorate_replicator::Channel;
 use serde::{Deserialize, Serialize};
 
+use crate::error::NetworkError;
+
 /// The number of message streams: one per channel, open for the whole connection.
 pub const MESSAGE_STREAMS: u32 = Channel::ALL.len() as u32;
 
@@ -142,9 +144,35 @@ impl Default for Limits {
     }
 }
 
+/// Why the limits are invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LimitError {
+    #[error("limits.{name} is 0; it must be at least 1")]
+    Zero { name: &'static str },
+    #[error("limits.{name} is {value}; the maximum is {max}")]
+    TooLarge { name: &'static str, value: usize, max: usize },
+    #[error("limits.{name} is {value}; it must be between 16 KiB and 256 MiB")]
+    Window { name: &'static str, value: u32 },
+    #[error(
+        "limits.keep_alive {keep_alive:?} must be at most half of limits.idle_timeout \
+         {idle_timeout:?}, or one lost packet ends a connection"
+    )]
+    KeepAlive { keep_alive: Duration, idle_timeout: Duration },
+    #[error("limits.{name} is {value:?}; it must be above zero and at most one day")]
+    Time { name: &'static str, value: Duration },
+    #[error("limits.backoff_min {min:?} is longer than limits.backoff_max {max:?}; swap them")]
+    Backoff { min: Duration, max: Duration },
+}
+
+impl From<LimitError> for NetworkError {
+    fn from(error: LimitError) -> Self {
+        Self::Config { problem: error.to_string() }
+    }
+}
+
 impl Limits {
     /// Validates the limits. The error names the invalid one.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), LimitError> {
         let positive = [
             ("queue_messages_max", self.queue_messages_max),
             ("queue_bytes_max", self.queue_bytes_max),
@@ -158,20 +186,21 @@ impl Limits {
             ("incoming_max", self.incoming_max),
         ];
         if let Some((name, _)) = positive.iter().find(|(_, value)| *value == 0) {
-            return Err(format!("limits.{name} is 0; it must be at least 1"));
+            return Err(LimitError::Zero { name });
         }
         if self.bulk_chunk_bytes > BULK_CHUNK_BYTES_MAX {
-            return Err(format!(
-                "limits.bulk_chunk_bytes is {}; the maximum is {BULK_CHUNK_BYTES_MAX}",
-                self.bulk_chunk_bytes
-            ));
+            return Err(LimitError::TooLarge {
+                name: "bulk_chunk_bytes",
+                value: self.bulk_chunk_bytes,
+                max: BULK_CHUNK_BYTES_MAX,
+            });
         }
         for (name, value) in [
             ("bulk_transfers_max", self.bulk_transfers_max),
             ("client_lanes_max", self.client_lanes_max),
         ] {
             if value > 1024 {
-                return Err(format!("limits.{name} is {value}; the maximum is 1024"));
+                return Err(LimitError::TooLarge { name, value: value as usize, max: 1024 });
             }
         }
         for (name, value) in [
@@ -179,17 +208,14 @@ impl Limits {
             ("client_window_bytes", self.client_window_bytes),
         ] {
             if !(16 << 10..=256 << 20).contains(&value) {
-                return Err(format!(
-                    "limits.{name} is {value}; it must be between 16 KiB and 256 MiB"
-                ));
+                return Err(LimitError::Window { name, value });
             }
         }
         if self.keep_alive.saturating_mul(2) > self.idle_timeout {
-            return Err(format!(
-                "limits.keep_alive {:?} must be at most half of limits.idle_timeout {:?}, or one \
-                 lost packet ends a connection",
-                self.keep_alive, self.idle_timeout
-            ));
+            return Err(LimitError::KeepAlive {
+                keep_alive: self.keep_alive,
+                idle_timeout: self.idle_timeout,
+            });
         }
         for (name, value) in [
             ("idle_timeout", self.idle_timeout),
@@ -199,16 +225,11 @@ impl Limits {
             ("backoff_min", self.backoff_min),
         ] {
             if value.is_zero() || value > Duration::from_secs(24 * 60 * 60) {
-                return Err(format!(
-                    "limits.{name} is {value:?}; it must be above zero and at most one day"
-                ));
+                return Err(LimitError::Time { name, value });
             }
         }
         if self.backoff_min > self.backoff_max {
-            return Err(format!(
-                "limits.backoff_min {:?} is longer than limits.backoff_max {:?}; swap them",
-                self.backoff_min, self.backoff_max
-            ));
+            return Err(LimitError::Backoff { min: self.backoff_min, max: self.backoff_max });
         }
         Ok(())
     }
@@ -241,7 +262,7 @@ mod tests {
             Limits { backoff_min: Duration::from_secs(6), ..Limits::default() },
         ];
         for limits in wrong {
-            let description = limits.check().unwrap_err();
+            let description = limits.check().unwrap_err().to_string();
             assert!(description.starts_with("limits."), "{description}");
         }
     }

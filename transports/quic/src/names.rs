@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -23,7 +24,21 @@ const START_PATIENCE: Duration = Duration::from_secs(12);
 /// The number of names whose answers are kept.
 const NAMES_MAX: usize = 1024;
 
-type Answer = Result<Vec<SocketAddr>, String>;
+/// Why a `host:port` cannot be dialled. The message is a phrase to append to the address.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error("cannot be found: {0}; write it as host:port")]
+    Lookup(Arc<io::Error>),
+    #[error("has no address; check the name")]
+    Empty,
+    #[error(
+        "has no {} address, and this node listens on {local}; listen on [::] to reach both",
+        if .local.is_ipv4() { "IPv4" } else { "IPv6" }
+    )]
+    OtherFamily { local: SocketAddr },
+}
+
+type Answer = Result<Vec<SocketAddr>, AddressError>;
 
 #[derive(Default)]
 struct Name {
@@ -37,7 +52,7 @@ fn names() -> MutexGuard<'static, BTreeMap<String, watch::Sender<Name>>> {
     NAMES.lock()
 }
 
-/// Resolves `host:port` to at least one address. The error is a phrase to append to the address.
+/// Resolves `host:port` to at least one address.
 pub(crate) async fn lookup(address: &str) -> Answer {
     match address.parse() {
         Ok(address) => Ok(vec![address]),
@@ -71,8 +86,8 @@ async fn lookup_with(
 
 fn answer(name: &watch::Sender<Name>, found: io::Result<Vec<SocketAddr>>) {
     let last = Some(match found {
-        Ok(found) if found.is_empty() => Err("has no address; check the name".into()),
-        found => found.map_err(|error| format!("cannot be found: {error}; write it as host:port")),
+        Ok(found) if found.is_empty() => Err(AddressError::Empty),
+        found => found.map_err(|error| AddressError::Lookup(Arc::new(error))),
     });
     name.send_replace(Name { last, is_asked: false });
 }
@@ -124,6 +139,7 @@ mod tests {
         assert!(timeout(Duration::ZERO, first).await.is_err() && delay(name).is_some());
         server.send(at.clone()).unwrap();
         let [(_silent, second), (_silent_too, third)] = [ask(), ask()];
-        assert_eq!((second.await, third.await, delay(name)), (Ok(at.clone()), Ok(at), None));
+        let answers = (second.await.unwrap(), third.await.unwrap());
+        assert_eq!((answers, delay(name)), ((at.clone(), at), None));
     }
 }

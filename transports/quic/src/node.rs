@@ -22,6 +22,7 @@ use crate::peer::Peer;
 use crate::protocol::{Connection, Endpoint, TaskSet};
 use crate::status::{Refusals, TransferProgress};
 use crate::throttle::Throttle;
+use crate::trust_error::Distrust;
 use crate::{Identity, Limits};
 
 /// The state that a node's tasks share.
@@ -249,7 +250,7 @@ impl Node {
             let identity = self.identity();
             match identity.trusts_chain_for(&connection.certificates()) {
                 Ok(left) => drop(tokio::time::timeout(left, reloads.changed()).await),
-                Err(reason) => return reason,
+                Err(reason) => return reason.to_string(),
             }
         }
     }
@@ -410,8 +411,7 @@ impl Drop for TransferGuard {
 }
 
 /// Returns the authenticated identity of the remote end.
-pub(crate) fn proved(connection: &dyn Connection) -> Result<Certified, String> {
+pub(crate) fn proved(connection: &dyn Connection) -> Result<Certified, Distrust> {
     let chain = connection.certificates();
-    Certified::read(chain.first().ok_or("it presented no certificate")?)
-        .map_err(|error| error.to_string())
+    Ok(Certified::read(chain.first().ok_or(Distrust::NonePresented)?)?)
 }

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 
-use crate::names::lookup;
+use crate::names::{AddressError, lookup};
 
 /// Selects the address to dial after `failed` failures, rotating through those that a socket bound
 /// to `local` can reach.
@@ -10,7 +10,7 @@ pub(crate) fn fitting(
     found: &[SocketAddr],
     local: SocketAddr,
     failed: usize,
-) -> Result<SocketAddr, String> {
+) -> Result<SocketAddr, AddressError> {
     let same = found.iter().filter(|at| at.is_ipv4() == local.is_ipv4()).copied();
     // A socket bound to `[::]` also reaches IPv4, if the system allows dual-stack sockets.
     let mapped =
@@ -20,10 +20,7 @@ pub(crate) fn fitting(
         });
     let fitting: Vec<_> = same.chain(mapped).collect();
     if fitting.is_empty() {
-        let kind = if local.is_ipv4() { "IPv4" } else { "IPv6" };
-        return Err(format!(
-            "has no {kind} address, and this node listens on {local}; listen on [::] to reach both"
-        ));
+        return Err(AddressError::OtherFamily { local });
     }
     Ok(fitting[failed % fitting.len()])
 }
@@ -66,7 +63,8 @@ mod tests {
         assert_eq!(dialled("[2001:db8::9]:1"), ["[2001:db8::1]:7"; 4]);
         let all = ["[2001:db8::1]:7", "[::ffff:10.0.0.1]:7", "[::ffff:10.0.0.2]:7"];
         assert_eq!(dialled("[::]:1"), [all[0], all[1], all[2], all[0]]);
-        let description = fitting(&found[..1], parse("[2001:db8::9]:1"), 0).unwrap_err();
+        let description =
+            fitting(&found[..1], parse("[2001:db8::9]:1"), 0).unwrap_err().to_string();
         assert!(description.starts_with("has no IPv6 address"), "{description}");
     }
 }

@@ -15,7 +15,7 @@ use std::time::SystemTime;
 
 use tokio::task::JoinSet;
 
-use crate::clients::{Clients, ConnectedClient};
+use crate::clients::{Clients, ClientsFull, ConnectedClient};
 use crate::explain::THIS_NODE;
 use crate::lane::{Carrier, Lane};
 use crate::node::Node;
@@ -44,7 +44,7 @@ pub(crate) fn register(
     name: &str,
     not_after: SystemTime,
     clients: Arc<dyn Clients>,
-) -> Result<ClientGuard, String> {
+) -> Result<ClientGuard, ClientsFull> {
     let mut connected_clients = node.connected_clients();
     connected_clients.make_room(node.id, name, node.limits.clients_max)?;
     let who = format!("client {name}");

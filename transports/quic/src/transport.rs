@@ -17,6 +17,7 @@ use quorate_replicator::{
 };
 use tokio::sync::watch;
 
+use crate::introduce::{IntroductionError, Unanswered};
 use crate::node::Node;
 use crate::protocol::{Protocol, TaskSet};
 use crate::{
@@ -96,7 +97,7 @@ impl<P: Protocol + Default> NetworkTransport<P> {
     ///
     /// The files or the limits are invalid.
     pub fn check(node: NodeId, config: &NetworkConfig) -> Result<(), NetworkError> {
-        config.limits.check().map_err(|problem| NetworkError::Config { problem })?;
+        config.limits.check()?;
         Files::of(config).load_of(node).map(drop)
     }
 
@@ -112,7 +113,7 @@ impl<P: Protocol + Default> NetworkTransport<P> {
     ) -> Result<Self, NetworkError> {
         crate::check_runtime()?;
         let NetworkConfig { listen, limits, peers, .. } = config;
-        limits.check().map_err(|problem| NetworkError::Config { problem })?;
+        limits.check()?;
         let id = identity.node().ok_or_else(|| {
             let name = identity.subject().short_name();
             let problem = format!(
@@ -290,14 +291,13 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         address: &str,
         message: &[u8],
         within: Duration,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, IntroductionError> {
         let introduced = introduce::introduce(&self.node, address, message);
-        tokio::time::timeout(within, introduced).await.unwrap_or_else(|_| {
-            Err(format!(
-                "{address} does not answer within {within:?}; {}",
-                crate::names::delay(address).unwrap_or(self.node.silence_advice)
-            ))
-        })
+        let answer = tokio::time::timeout(within, introduced).await.unwrap_or_else(|_| {
+            let advice = crate::names::delay(address).unwrap_or(self.node.silence_advice);
+            Err(Unanswered::TimedOut { address: address.into(), within, advice })
+        });
+        answer.map_err(IntroductionError)
     }
 
     /// Returns whether this node listens on `address` itself, without a NAT in between.

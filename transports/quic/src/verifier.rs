@@ -26,9 +26,8 @@ use rustls::{
 };
 
 use crate::certificate::{self, Certified};
+use crate::trust_error::Distrust;
 use crate::{CertificateInfo, CredentialError, Subject};
-
-const RENEWAL: &str = "issue a new one (`quorate certs renew`, or for a card `init-node --again`)";
 
 /// The number of intermediates that are tried. A node issuer has one from each of two authorities.
 const INTERMEDIATES_MAX: usize = 2;
@@ -107,15 +106,15 @@ impl PeerVerifier {
     }
 
     /// Verifies the local certificate's chain as a remote end would.
-    pub(crate) fn check_own(&self, chain: &[CertificateDer<'_>]) -> Result<Trust, String> {
-        let (first, intermediates) = chain.split_first().ok_or("there is no certificate")?;
+    pub(crate) fn check_own(&self, chain: &[CertificateDer<'_>]) -> Result<Trust, Distrust> {
+        let (first, intermediates) = chain.split_first().ok_or(Distrust::EmptyChain)?;
         self.check_dialling(first, intermediates, UnixTime::now())
     }
 
     /// Verifies a chain that has passed a handshake, at either end.
-    pub(crate) fn check_again(&self, chain: &[CertificateDer<'_>]) -> Result<Trust, String> {
+    pub(crate) fn check_again(&self, chain: &[CertificateDer<'_>]) -> Result<Trust, Distrust> {
         self.check_own(chain).or_else(|reason| {
-            let (first, intermediates) = chain.split_first().ok_or_else(|| reason.clone())?;
+            let Some((first, intermediates)) = chain.split_first() else { return Err(reason) };
             self.check_dialled(first, intermediates, UnixTime::now()).map_err(|_| reason)
         })
     }
@@ -125,7 +124,7 @@ impl PeerVerifier {
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<Trust, String> {
+    ) -> Result<Trust, Distrust> {
         self.check_chain(certificate, intermediates, now, |authority, through| {
             authority.dialling.verify_client_cert(certificate, through, now).map(drop)
         })
@@ -136,7 +135,7 @@ impl PeerVerifier {
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<Trust, String> {
+    ) -> Result<Trust, Distrust> {
         self.check_chain(certificate, intermediates, now, |authority, through| {
             let parsed = ParsedCertificate::try_from(certificate)?;
             let (roots, algorithms) = (&authority.roots, self.algorithms.all);
@@ -155,7 +154,7 @@ impl PeerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
         signed: impl Fn(&Pinned, &[CertificateDer<'_>]) -> Result<(), Error>,
-    ) -> Result<Trust, String> {
+    ) -> Result<Trust, Distrust> {
         let intermediates = &intermediates[..intermediates.len().min(INTERMEDIATES_MAX)];
         let is_ours =
             |it: &&CertificateDer<'_>| certificate::issues_nodes_of(it) == Some(self.cluster);
@@ -184,15 +183,10 @@ impl PeerVerifier {
         }
         let secret = intermediates.first().and_then(|it| certificate::issues_nodes_of(it));
         Err(problem.unwrap_or_else(|| match secret {
-            Some(cluster) if cluster != self.cluster => format!(
-                "the other end has the secret of cluster {cluster}, not of cluster {}; check its \
-                 address, and give all nodes the same secret",
-                self.cluster
-            ),
-            Some(_) => format!(
-                "the secret of the other end is not from {}; renew the older of the two ends",
-                self.names()
-            ),
+            Some(theirs) if theirs != self.cluster => {
+                Distrust::SecretOfOtherCluster { theirs, ours: self.cluster }
+            }
+            Some(_) => Distrust::SecretOfOtherAuthority { authorities: self.names() },
             None => self.explain(der, &Error::InvalidCertificate(CertificateError::UnknownIssuer)),
         }))
     }
@@ -204,34 +198,33 @@ impl PeerVerifier {
         issuer: Option<&CertificateDer<'_>>,
         authority: &Pinned,
         now: UnixTime,
-    ) -> Result<Trust, String> {
+    ) -> Result<Trust, Distrust> {
         let (now, name) = (now.as_secs(), &authority.name);
         if now > authority.not_after {
-            return Err(format!(
-                "{} is signed by CN={name}, which expired {} s ago; replace the authority",
-                whose(der),
-                now - authority.not_after
-            ));
+            return Err(Distrust::AuthorityExpired {
+                whose: whose(der),
+                authority: name.clone(),
+                ago_s: now - authority.not_after,
+            });
         }
         let is_from_secret = issuer.is_some() || authority.is_node_issuer;
         let is_node =
             || Certified::read(der).is_ok_and(|it| matches!(it.subject, Subject::Node { .. }));
         if is_from_secret && !is_node() {
-            let whose = whose(der);
-            return Err(format!("{whose} was made with the secret, which admits only nodes"));
+            return Err(Distrust::ClientFromSecret { whose: whose(der) });
         }
         if !self.revoked.is_empty()
             && CertificateInfo::from_der(der).is_ok_and(|it| it.is_revoked(&self.revoked))
         {
-            return Err(format!("{} is revoked", whose(der)));
+            return Err(Distrust::Revoked { whose: whose(der) });
         }
         if issuer
             .is_some_and(|it| certificate::key_id(it).is_ok_and(|id| self.revoked.contains(&id)))
         {
-            return Err(format!("the secret that made {} is revoked; use the new one", whose(der)));
+            return Err(Distrust::SecretRevoked { whose: whose(der) });
         }
         if self.revoked.contains(&authority.key_id) {
-            return Err(format!("{} is signed by CN={name}, which is revoked", whose(der)));
+            return Err(Distrust::AuthorityRevoked { whose: whose(der), authority: name.clone() });
         }
         let of_issuer = issuer.and_then(|issuer| last_second(issuer).ok()).unwrap_or(u64::MAX);
         let left = authority.not_after.min(of_issuer).saturating_sub(now);
@@ -239,80 +232,62 @@ impl PeerVerifier {
     }
 
     /// Checks the cluster, role and key usage, which chain verification does not guarantee.
-    fn check_subject(&self, der: &[u8], dialled: bool) -> Result<(), String> {
-        let certified = Certified::read(der).map_err(|error| error.to_string())?;
-        let Certified { subject, server, client, .. } = certified;
+    fn check_subject(&self, der: &[u8], dialled: bool) -> Result<(), Distrust> {
+        let Certified { subject, server, client, .. } = Certified::read(der)?;
         let name = subject.short_name();
         if subject.cluster() != self.cluster {
-            return Err(format!(
-                "the certificate of {name} is for cluster {}, not for cluster {}; check the \
-                 address, or issue a certificate for this cluster",
-                subject.cluster(),
-                self.cluster
-            ));
+            return Err(Distrust::OtherCluster {
+                name,
+                theirs: subject.cluster(),
+                ours: self.cluster,
+            });
         }
         if dialled && !matches!(subject, Subject::Node { .. }) {
-            return Err(format!("a node was dialled, and the client {name} answered"));
+            return Err(Distrust::ClientAnswered { name });
         }
         // Chain verification treats a certificate without usages as valid for every usage.
         let (has, missing) = if dialled { (server, "serverAuth") } else { (client, "clientAuth") };
         if !has {
-            return Err(CredentialError::Usage { subject: name, missing }.to_string());
+            return Err(CredentialError::Usage { subject: name, missing }.into());
         }
         Ok(())
     }
 
-    /// Describes a certificate error, with a suggested fix.
-    pub(crate) fn explain(&self, der: &[u8], error: &Error) -> String {
+    /// Finds the cause of a certificate error.
+    pub(crate) fn explain(&self, der: &[u8], error: &Error) -> Distrust {
         let whose = whose(der);
         let issuer =
             certificate::common_names(der).map_or_else(|| "?".into(), |(_, issuer)| issuer);
         let Error::InvalidCertificate(problem) = error else {
-            return format!("{whose} cannot be checked: {}", in_words(error));
+            return Distrust::Uncheckable { whose, cause: in_words(error) };
         };
         match problem {
-            CertificateError::UnknownIssuer => format!(
-                "{whose} is signed by another CA: its issuer is CN={issuer}, expected {}; issue \
-                 it from this cluster's authority, or list its issuer in authority_file",
-                self.names()
-            ),
+            CertificateError::UnknownIssuer => {
+                Distrust::UnknownIssuer { whose, issuer, authorities: self.names() }
+            }
             CertificateError::BadSignature
-            | CertificateError::UnsupportedSignatureAlgorithmContext { .. } => format!(
-                "{whose} is signed by another CA with the same name, CN={issuer}: the signature \
-                 does not match this cluster's authority"
-            ),
-            CertificateError::ExpiredContext { time, not_after } => format!(
-                "{whose} expired {} s ago; {RENEWAL}",
-                time.as_secs().saturating_sub(not_after.as_secs())
-            ),
-            CertificateError::Expired => {
-                format!("{whose} has expired; {RENEWAL}")
+            | CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
+                Distrust::BadSignature { whose, issuer }
             }
-            CertificateError::NotValidYetContext { time, not_before } => format!(
-                "{whose} is not valid before {} s from now; compare the clocks of both machines",
-                not_before.as_secs().saturating_sub(time.as_secs())
-            ),
-            CertificateError::NotValidYet => {
-                format!("{whose} is not valid yet; compare the clocks of both machines")
+            CertificateError::ExpiredContext { time, not_after } => {
+                let ago_s = time.as_secs().saturating_sub(not_after.as_secs());
+                Distrust::ExpiredSince { whose, ago_s }
             }
+            CertificateError::Expired => Distrust::Expired { whose },
+            CertificateError::NotValidYetContext { time, not_before } => {
+                let ahead_s = not_before.as_secs().saturating_sub(time.as_secs());
+                Distrust::NotValidBefore { whose, ahead_s }
+            }
+            CertificateError::NotValidYet => Distrust::NotValidYet { whose },
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                format!(
-                    "{whose} has the wrong key usage; reissue it with the extended key usage \
-                     clientAuth, and for a node also serverAuth"
-                )
+                Distrust::WrongUsage { whose }
             }
-            _ if certificate::is_before_version_3(der) => format!(
-                "{whose} is not of X.509 version 3; issue it again with an extension, such as \
-                 extendedKeyUsage=clientAuth"
-            ),
-            _ if is_authority_as_client(error) => format!(
-                "{whose} is that of an authority (CA:TRUE); reissue it without that, or for the \
-                 etcd port, list exactly this certificate in etcd.client_authority_file"
-            ),
+            _ if certificate::is_before_version_3(der) => Distrust::OldVersion { whose },
+            _ if is_authority_as_client(error) => Distrust::AuthorityAsClient { whose },
             CertificateError::Other(OtherError(cause)) => {
-                format!("{whose} is refused: {}", in_words(cause))
+                Distrust::Refused { whose, cause: in_words(cause) }
             }
-            other => format!("{whose} is refused: {}", in_words(other)),
+            other => Distrust::Refused { whose, cause: in_words(other) },
         }
     }
 
@@ -325,10 +300,10 @@ impl PeerVerifier {
     fn verify(
         &self,
         certificate: &CertificateDer<'_>,
-        chain: Result<Trust, String>,
+        chain: Result<Trust, Distrust>,
         dialled: bool,
     ) -> Result<(), Error> {
-        chain.and_then(|_| self.check_subject(certificate, dialled)).map_err(|it| rejection(&it))
+        chain.and_then(|_| self.check_subject(certificate, dialled)).map_err(rejection)
     }
 }
 
@@ -349,8 +324,8 @@ fn in_words(cause: &dyn fmt::Debug) -> String {
     spaced.collect::<String>().trim().trim_end_matches(" Context").to_lowercase()
 }
 
-pub(crate) fn rejection(reason: &str) -> Error {
-    let reason = RejectReason(certificate::printable(reason));
+pub(crate) fn rejection(reason: impl fmt::Display) -> Error {
+    let reason = RejectReason(certificate::printable(&reason.to_string()));
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))
 }
 

@@ -39,6 +39,18 @@ pub(crate) enum Kind {
     Close = 10,
 }
 
+/// How a frame breaks the protocol.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Violation {
+    #[error("a frame has the unknown kind {number}")]
+    UnknownKind { number: u8 },
+    #[error("the reason of a close has {bytes} bytes")]
+    LongReason { bytes: u32 },
+    /// The frame does not fit the state of its stream.
+    #[error("stream {stream} {how}")]
+    Stream { stream: u64, how: &'static str },
+}
+
 /// A frame without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
@@ -48,8 +60,8 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Parses a head. The error describes the violation.
-    pub(crate) fn read(bytes: &[u8; HEAD_BYTES]) -> Result<Self, String> {
+    /// Parses a head.
+    pub(crate) fn read(bytes: &[u8; HEAD_BYTES]) -> Result<Self, Violation> {
         use Kind::*;
 
         let mut bytes = &bytes[..];
@@ -57,9 +69,9 @@ impl Head {
         let kind = [Open, Data, Finish, Reset, Stop, Credit, Streams, Ping, Pong, Close]
             .into_iter()
             .find(|kind| *kind as u8 == number)
-            .ok_or_else(|| format!("a frame has the unknown kind {number}"))?;
+            .ok_or(Violation::UnknownKind { number })?;
         if kind == Close && value as usize > REASON_BYTES_MAX {
-            return Err(format!("the reason of a close has {value} bytes"));
+            return Err(Violation::LongReason { bytes: value });
         }
         Ok(Self { kind, subject, value })
     }

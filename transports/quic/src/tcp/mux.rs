@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::protocol::{CloseCode, ConnectionError, Ended, HELLO_STREAMS};
-use crate::tcp::frame::{HEAD_BYTES, Head, Kind, REASON_BYTES_MAX};
+use crate::tcp::frame::{HEAD_BYTES, Head, Kind, REASON_BYTES_MAX, Violation};
 use crate::tcp::stream::{End, FIRST_WINDOW_BYTES, Receiving, Sending};
 
 /// The data of one call of [`Mux::emit`]. Nothing can overtake what has been emitted.
@@ -328,7 +328,8 @@ impl Mux {
     /// Takes bytes from the other end. A violation of the protocol closes the connection.
     pub(crate) fn receive(&mut self, mut input: &[u8], now: Duration) {
         while !input.is_empty() && self.ended.is_none() {
-            if let Err(how) = self.receive_part(&mut input, now) {
+            if let Err(violation) = self.receive_part(&mut input, now) {
+                let how = violation.to_string();
                 let reason = format!("the protocol was broken: {how}");
                 self.close_as(ConnectionError::Broken(how), CloseCode::Protocol as u32, &reason);
             }
@@ -336,7 +337,7 @@ impl Mux {
     }
 
     /// Consumes the input up to the end of a head or a payload.
-    fn receive_part(&mut self, input: &mut &[u8], now: Duration) -> Result<(), String> {
+    fn receive_part(&mut self, input: &mut &[u8], now: Duration) -> Result<(), Violation> {
         let mut take = |wanted: usize| {
             input.split_off(..wanted.min(input.len())).expect("the input is that long")
         };
@@ -348,7 +349,7 @@ impl Mux {
                 if *filled == HEAD_BYTES {
                     let head = Head::read(bytes)?;
                     self.expected = NEXT_HEAD;
-                    let broken = |how| format!("stream {} {how}", head.subject);
+                    let broken = |how| Violation::Stream { stream: head.subject, how };
                     self.receive_head(head, now).map_err(broken)?;
                 }
             }

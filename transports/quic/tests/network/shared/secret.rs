@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quorate_replicator::{Bytes, NodeId, Transport};
 use quorate_transport_quic::{
-    Authority, CertificateInfo, ClusterSecret, INTRODUCTION_BYTES_MAX, Identity, Introductions,
-    Secret, Subject, Validity,
+    Authority, CertificateInfo, ClusterSecret, INTRODUCTION_BYTES_MAX, Identity,
+    IntroductionRefusal, Introductions, Secret, Subject, Validity,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, TestedClient, TestedTransport, limits};
 struct Mirror;
 
 impl Introductions for Mirror {
-    fn answer(&self, message: &[u8]) -> Result<Bytes, String> {
+    fn answer(&self, message: &[u8]) -> Result<Bytes, IntroductionRefusal> {
         Ok(Bytes::copy_from_slice(message))
     }
 }
@@ -41,7 +41,9 @@ fn start(cluster: &Cluster, identity: Identity) -> Arc<TestedTransport> {
 }
 
 async fn introduce(from: &TestedTransport, to: &TestedTransport) -> Result<Bytes, String> {
-    from.introduce(&to.local_addr().to_string(), &[7; INTRODUCTION_BYTES_MAX], TIMEOUT).await
+    from.introduce(&to.local_addr().to_string(), &[7; INTRODUCTION_BYTES_MAX], TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// Returns the key id of the first certificate.
