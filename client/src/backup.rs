@@ -14,8 +14,8 @@ use quorate_transport_quic::LaneSender;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
-use crate::dispatch::{LaneEnd, ended};
-use crate::feed::Feed;
+use crate::dispatch::LaneEnd;
+use crate::feed::{Feed, FeedError};
 use crate::link::Link;
 use crate::links::{Links, NoLink};
 use crate::protocol::{self, Request, TIMEOUT_MAX};
@@ -31,7 +31,7 @@ pub(crate) async fn serve(
     sender: &mut LaneSender,
 ) -> Result<(), LaneEnd> {
     let mut send = async |messages| {
-        timeout(STALL_TIMEOUT, sender.send(messages)).await.map_err(ended)?.map_err(ended)
+        timeout(STALL_TIMEOUT, sender.send(messages)).await?.map_err(LaneEnd::Lane)
     };
     let begun = backend.admin().backup(request, within.min(TIMEOUT_MAX)).await;
     let head = protocol::answer(0, &begun.as_ref().map(|source| source.head()));
@@ -105,6 +105,6 @@ impl BackupSource for RemoteSource {
 async fn receive<T: DeserializeOwned>(
     feed: &mut Feed,
     within: Duration,
-) -> Result<Result<T, BackupSourceError>, String> {
-    timeout(within, feed.next()).await.map_err(|_| format!("no answer within {within:?}"))?
+) -> Result<Result<T, BackupSourceError>, FeedError> {
+    timeout(within, feed.next()).await.map_err(|_| FeedError::Stalled { within })?
 }

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use self::shared::Shared;
 use crate::config::ClientConfig;
 use crate::confirm::Validators;
-use crate::error::ClientError;
+use crate::error::{ClientError, StatusError};
 use crate::known_nodes::KnownNodes;
 use crate::link::Link;
 use crate::links::{Links, NoLink};
@@ -173,7 +173,7 @@ impl Client {
         if let Err(problem) = remote.find_known_changes(config.connect_within).await {
             remote.links().close();
             network.close().await;
-            return Err(ClientError::config("known_changes", problem));
+            return Err(ClientError::config("known_changes", problem.to_string()));
         }
         let of_kv = unmarked.unwrap_or_else(|| Arc::clone(&remote));
         let session = Session::new(Arc::clone(&of_kv) as _).map_err(ClientError::Random)?;
@@ -368,7 +368,7 @@ impl Client {
     /// # Cancel safety
     ///
     /// Cancel safe: it has no effect.
-    pub async fn statuses(&self, within: Duration) -> Vec<(NodeId, Result<Status, String>)> {
+    pub async fn statuses(&self, within: Duration) -> Vec<(NodeId, Result<Status, StatusError>)> {
         let mut asked = JoinSet::new();
         for (node, address) in self.nodes() {
             let (network, stated) =
@@ -377,12 +377,13 @@ impl Client {
                 let events = broadcast::Sender::<Event>::new(1);
                 let opening = Link::open(&network, Some(node), &address, events, &stated);
                 let started = Instant::now();
-                let status = match tokio::time::timeout(within, opening).await {
+                let opened = tokio::time::timeout(within, opening).await;
+                let status = match opened {
                     Ok(Ok(link)) => {
                         Ok(link.into_full_status(within.saturating_sub(started.elapsed())).await)
                     }
-                    Ok(Err(problem)) => Err(problem),
-                    Err(_) => Err(format!("{node} at {address} does not answer within {within:?}")),
+                    Ok(Err(error)) => Err(StatusError(error)),
+                    Err(_) => Err(StatusError::timed_out(node, address, within)),
                 };
                 (node, status)
             });

@@ -17,8 +17,9 @@ use quorate_replicator::{Backend, Consistency, Decision, GroupId, ProposeError, 
 use quorate_services::state::Queries;
 use quorate_shard::answer_query;
 use quorate_shard::kv::{ReadOptions, Reads as _};
-use quorate_transport_quic::{LaneReceiver, LaneSender};
+use quorate_transport_quic::{LaneError, LaneReceiver, LaneSender};
 use tokio::task::coop::has_budget_remaining;
+use tokio::time::error::Elapsed;
 
 use crate::account::{Budget, Holder, Share};
 use crate::authorizer::{AuthorizedReads, Authorizer, Barrier};
@@ -27,7 +28,7 @@ use crate::long_polls::{self, LongPolls};
 use crate::operator::Operator;
 use crate::problem_source::ProblemSource;
 use crate::proofs::{self, Proofs};
-use crate::protocol::{self, Answers, Request};
+use crate::protocol::{self, Answers, Malformed, Request};
 use crate::{custom_machine, samples};
 
 /// Maximum calls in flight on one lane. Further requests stay unread.
@@ -60,10 +61,24 @@ pub(crate) struct Dispatcher {
 }
 
 /// The reason why a lane ended.
-pub(crate) type LaneEnd = String;
-
-pub(crate) fn ended(error: impl std::fmt::Display) -> LaneEnd {
-    error.to_string()
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LaneEnd {
+    #[error(transparent)]
+    Lane(#[from] LaneError),
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    /// The stage of the node admits no calls.
+    #[error("{reason}")]
+    NotAdmitted { reason: &'static str },
+    #[error("a call has waited for capacity beyond its deadline")]
+    NoCapacity,
+    #[error("the client does not read its answers")]
+    Evicted,
+    /// The client does not read its backup.
+    #[error(transparent)]
+    Stalled(#[from] Elapsed),
+    #[error("unexpected request on a subscription lane")]
+    UnexpectedRequest,
 }
 
 /// A request that was read from a lane.
@@ -85,9 +100,9 @@ impl Call {
 
 /// Receives the next request on a lane.
 pub(crate) async fn next(receiver: &mut LaneReceiver) -> Result<Option<Call>, LaneEnd> {
-    let Some(message) = receiver.next().await.map_err(ended)? else { return Ok(None) };
+    let Some(message) = receiver.next().await? else { return Ok(None) };
     let bytes = u32::try_from(message.len()).expect("message sizes fit in u32");
-    let (number, within, request) = protocol::read_request(message).map_err(ended)?;
+    let (number, within, request) = protocol::read_request(message)?;
     Ok(Some(Call { number, request, within, bytes }))
 }
 
@@ -166,7 +181,7 @@ impl Dispatcher {
                 biased;
                 Some(admitted) = OptionFuture::from(waiting.as_mut()) => {
                     waiting = None;
-                    admitted.ok_or("a call has waited for capacity beyond its deadline")?
+                    admitted.ok_or(LaneEnd::NoCapacity)?
                 }
                 call = next(receiver),
                     if open && waiting.is_none() && unanswered < LANE_CALLS_MAX =>
@@ -239,8 +254,8 @@ impl Dispatcher {
         };
         tokio::select! {
             biased;
-            sent = sender.send(answers) => sent.map_err(ended),
-            () = evicted => Err("the client does not read its answers".into()),
+            sent = sender.send(answers) => Ok(sent?),
+            () = evicted => Err(LaneEnd::Evicted),
         }
     }
 
@@ -406,9 +421,6 @@ impl Dispatcher {
             Ok(request) => request,
             Err(refusal) => return protocol::answer(number, &Err::<(), _>(refusal)),
         };
-        let reads =
-            || client.as_ref().map(|it| &*it.reads).ok_or_else(custom_machine::refused_read);
-        let size = |max: u64| usize::try_from(max).unwrap_or(usize::MAX);
         match request {
             Request::Propose(frame) => {
                 protocol::answer(number, &backend.propose(frame, within).await)
@@ -433,15 +445,54 @@ impl Dispatcher {
                 messages.extend(protocol::answer(number, &answer));
                 messages
             }
-            Request::MemberBatches { group, after } => {
-                protocol::answer(number, &backend.admin().member_batches(group, after).await)
-            }
             Request::Decision { shard, id } => {
                 protocol::answer(number, &backend.decision(&shard, id, within).await)
             }
             Request::Barrier { shard, level } => {
                 protocol::answer(number, &backend.read_barrier(&shard, level, within).await)
             }
+            Request::Get { .. }
+            | Request::Scan { .. }
+            | Request::Changes { .. }
+            | Request::Query { .. }
+            | Request::DatabaseQuery { .. }
+            | Request::Orgs { .. }
+            | Request::Namespaces { .. }
+            | Request::ScanOrg { .. } => self.read_state(number, within, request).await,
+            Request::MemberBatches { .. }
+            | Request::ChangeMembers(_)
+            | Request::Transfer { .. }
+            | Request::CompareState { .. }
+            | Request::HistoryId
+            | Request::Campaign { .. }
+            | Request::Release { .. } => self.administer(number, within, request).await,
+            Request::HasOperators
+            | Request::ProtocolVersions
+            | Request::MemberData
+            | Request::Problems
+            | Request::Capabilities => self.report(number, &request),
+            Request::Watch
+            | Request::Subscribe { .. }
+            | Request::SubscribeWithReplies { .. }
+            | Request::SubscribeWithoutVoids { .. }
+            | Request::Taken
+            | Request::BackupWithOrigin { .. }
+            | Request::Samples { .. }
+            | Request::ForCustomMachine(_) => {
+                let reason = "this lane accepts only calls; open another lane".into();
+                protocol::answer(number, &Err::<(), _>(ProposeError::Invalid { reason }))
+            }
+        }
+    }
+
+    /// Executes a read of the replicated state, with the rights of the client.
+    async fn read_state(&self, number: u64, within: Duration, request: Request) -> Vec<Bytes> {
+        let client = &self.client;
+        let reads = || {
+            client.as_ref().map(|client| &*client.reads).ok_or_else(custom_machine::refused_read)
+        };
+        let size = |max: u64| usize::try_from(max).unwrap_or(usize::MAX);
+        match request {
             Request::Get { shard, key, options } => {
                 let got = async { reads()?.get(&shard, &key, options.within(within)).await };
                 protocol::answer(number, &got.await)
@@ -464,8 +515,8 @@ impl Dispatcher {
             Request::DatabaseQuery { shard, query, options } => {
                 let options = options.within(within);
                 let answer = match (&self.queries, client) {
-                    (Some(it), Some(client)) => {
-                        client.ask_database(&**it, (&shard, query), options).await
+                    (Some(queries), Some(client)) => {
+                        client.ask_database(&**queries, (&shard, query), options).await
                     }
                     (Some(queries), None) => queries.ask(&shard, query, options).await,
                     (None, _) => Ok(Answer::Invalid("this node has no database".into())),
@@ -488,29 +539,23 @@ impl Dispatcher {
                 let page = async { reads()?.scan_org(&org, &scan, options).await };
                 protocol::answer(number, &page.await)
             }
+            _ => unreachable!("`call` passes only reads of the state"),
+        }
+    }
+
+    /// Executes an admin request.
+    async fn administer(&self, number: u64, within: Duration, request: Request) -> Vec<Bytes> {
+        let backend = &self.backend;
+        match request {
+            Request::MemberBatches { group, after } => {
+                protocol::answer(number, &backend.admin().member_batches(group, after).await)
+            }
             Request::ChangeMembers(change) => protocol::answer(
                 number,
                 &self.operator.change_members(&**backend, change, within).await,
             ),
-            Request::HasOperators => protocol::answer(number, &self.operator.is_required()),
             Request::Transfer { group, to } => {
                 protocol::answer(number, &backend.admin().transfer(group, to, within).await)
-            }
-            Request::ProtocolVersions => {
-                let groups = backend.status().groups;
-                let versions: Vec<_> = groups.iter().map(|group| group.protocol).collect();
-                protocol::answer(number, &versions)
-            }
-            Request::MemberData => {
-                let groups = backend.status().groups.into_iter();
-                let data: Vec<Vec<_>> =
-                    groups.map(|group| group.member_data.into_iter().collect()).collect();
-                protocol::answer(number, &data)
-            }
-            Request::Problems => {
-                let may_monitor = client.as_ref().is_none_or(|it| it.check_monitor().is_ok());
-                let source = self.problems.as_deref().filter(|_| may_monitor);
-                protocol::answer(number, &source.map(ProblemSource::problems).unwrap_or_default())
             }
             Request::CompareState { group } => {
                 // Time out before the client does, so that it gets the error that names the silent
@@ -523,24 +568,40 @@ impl Dispatcher {
             Request::HistoryId => {
                 protocol::answer(number, &backend.admin().history_id(within).await)
             }
-            Request::Capabilities => protocol::answer(number, &backend.status().capabilities),
             Request::Campaign { group } => {
                 protocol::answer(number, &backend.admin().campaign(group, within).await)
             }
             Request::Release { cursor } => {
                 protocol::answer(number, &backend.admin().release(&cursor, within).await)
             }
-            Request::Watch
-            | Request::Subscribe { .. }
-            | Request::SubscribeWithReplies { .. }
-            | Request::SubscribeWithoutVoids { .. }
-            | Request::Taken
-            | Request::BackupWithOrigin { .. }
-            | Request::Samples { .. }
-            | Request::ForCustomMachine(_) => {
-                let reason = "this lane accepts only calls; open another lane".into();
-                protocol::answer(number, &Err::<(), _>(ProposeError::Invalid { reason }))
+            _ => unreachable!("`call` passes only admin requests"),
+        }
+    }
+
+    /// Answers a question about this node.
+    fn report(&self, number: u64, request: &Request) -> Vec<Bytes> {
+        let Self { backend, client, .. } = self;
+        match request {
+            Request::HasOperators => protocol::answer(number, &self.operator.is_required()),
+            Request::ProtocolVersions => {
+                let groups = backend.status().groups;
+                let versions: Vec<_> = groups.iter().map(|group| group.protocol).collect();
+                protocol::answer(number, &versions)
             }
+            Request::MemberData => {
+                let groups = backend.status().groups.into_iter();
+                let data: Vec<Vec<_>> =
+                    groups.map(|group| group.member_data.into_iter().collect()).collect();
+                protocol::answer(number, &data)
+            }
+            Request::Problems => {
+                let may_monitor =
+                    client.as_ref().is_none_or(|client| client.check_monitor().is_ok());
+                let source = self.problems.as_deref().filter(|_| may_monitor);
+                protocol::answer(number, &source.map(ProblemSource::problems).unwrap_or_default())
+            }
+            Request::Capabilities => protocol::answer(number, &backend.status().capabilities),
+            _ => unreachable!("`call` passes only questions about the node"),
         }
     }
 }

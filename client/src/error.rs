@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quorate_replicator::{ErrorKind, NodeId, into_error};
 
+use crate::link_error::LinkError;
+
 /// An error while connecting to a cluster.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -67,3 +69,17 @@ impl ClientError {
 }
 
 into_error!(ClientError);
+
+/// Why a node has not reported its status.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct StatusError(pub(crate) LinkError);
+
+impl StatusError {
+    /// Creates the error for a `node` that has not answered at `address` `within` the time.
+    pub const fn timed_out(node: NodeId, address: String, within: Duration) -> Self {
+        Self(LinkError::NoAnswer { node, address, within })
+    }
+}
+
+into_error!(StatusError, Unavailable);

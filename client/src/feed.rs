@@ -2,10 +2,34 @@
 
 use std::time::Duration;
 
-use quorate_transport_quic::{Lane, LaneReceiver, LaneSender};
+use quorate_replicator::NodeId;
+use quorate_transport_quic::{Lane, LaneError, LaneReceiver, LaneSender};
 use serde::de::DeserializeOwned;
 
-use crate::protocol::{self, Parts, Received, Request, WITH_ADDED_GROUPS, WITH_NEW_NOTICES};
+use crate::protocol::{
+    self, Malformed, Parts, Received, Request, WITH_ADDED_GROUPS, WITH_NEW_NOTICES,
+};
+
+/// Why a feed delivers no message.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FeedError {
+    #[error("the request is too large: {bytes} bytes")]
+    TooLarge { bytes: usize },
+    #[error(transparent)]
+    Lane(#[from] LaneError),
+    #[error("the node ended the lane")]
+    Ended,
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error("received a batch proof that was not requested")]
+    UnrequestedProof,
+    /// The node has not confirmed a subscription.
+    #[error("{node} did not answer within {}s", .within.as_secs())]
+    NotBegun { node: NodeId, within: Duration },
+    /// The node has not sent the next part of a backup.
+    #[error("no answer within {within:?}")]
+    Stalled { within: Duration },
+}
 
 /// The client's end of a streaming lane.
 #[derive(Debug)]
@@ -17,7 +41,7 @@ pub(crate) struct Feed {
 
 impl Feed {
     /// Sends the request that starts the stream.
-    pub(crate) async fn open(lane: Lane, request: &Request) -> Result<Self, String> {
+    pub(crate) async fn open(lane: Lane, request: &Request) -> Result<Self, FeedError> {
         let (sender, receiver) = lane.split();
         let mut feed = Self { sender, receiver, parts: Parts::default() };
         feed.send(request).await?;
@@ -25,28 +49,23 @@ impl Feed {
     }
 
     /// Sends a request without waiting for an answer.
-    pub(crate) async fn send(&mut self, request: &Request) -> Result<(), String> {
+    pub(crate) async fn send(&mut self, request: &Request) -> Result<(), FeedError> {
         let (number, within) = match request {
             Request::Watch => (WITH_ADDED_GROUPS, WITH_NEW_NOTICES),
             _ => (0, Duration::ZERO),
         };
         let message = protocol::request(number, within, request);
-        let message = message.map_err(|size| format!("the request is too large: {size} bytes"))?;
-        self.sender.send(vec![message]).await.map_err(|error| error.to_string())
+        let message = message.map_err(|bytes| FeedError::TooLarge { bytes })?;
+        Ok(self.sender.send(vec![message]).await?)
     }
 
     /// Receives the node's next message. Cancel safe.
-    pub(crate) async fn next<T: DeserializeOwned>(&mut self) -> Result<T, String> {
+    pub(crate) async fn next<T: DeserializeOwned>(&mut self) -> Result<T, FeedError> {
         loop {
-            let message = self.receiver.next().await.map_err(|error| error.to_string())?;
-            let message = message.ok_or("the node ended the lane")?;
-            match self.parts.push(message).map_err(|malformed| malformed.to_string())? {
-                Received::Answer(_, body) => {
-                    return protocol::decode(&body).map_err(|malformed| malformed.to_string());
-                }
-                Received::Height(_) => {
-                    return Err("received a batch proof that was not requested".into());
-                }
+            let message = self.receiver.next().await?.ok_or(FeedError::Ended)?;
+            match self.parts.push(message)? {
+                Received::Answer(_, body) => return Ok(protocol::decode(&body)?),
+                Received::Height(_) => return Err(FeedError::UnrequestedProof),
                 Received::Part => {}
             }
         }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::call::Calls;
 use crate::decoder::decode_all;
 use crate::feed::Feed;
+use crate::link_error::LinkError;
 use crate::protocol::{Notice, Request, TIMEOUT_MAX};
 use crate::transport::Network;
 
@@ -53,31 +54,28 @@ impl Link {
     ///
     /// # Errors
     ///
-    /// Returns a message for the user if the connection fails or another node answers.
+    /// The connection fails, or another node answers.
     pub(crate) async fn open(
         network: &Network,
         expected: Option<NodeId>,
         address: &str,
         events: broadcast::Sender<Event>,
         stated: &Stated,
-    ) -> Result<Arc<Self>, String> {
-        let link = network.connect(address).await.map_err(|error| match expected {
-            Some(node) => format!("{node}: {error}"),
-            None => error.to_string(),
+    ) -> Result<Arc<Self>, LinkError> {
+        let link = network.connect(address).await.map_err(|cause| match expected {
+            Some(node) => LinkError::Connect { node, cause },
+            None => LinkError::ConnectToSeed(cause),
         })?;
         let node = link.node();
         if let Some(expected) = expected.filter(|expected| *expected != node) {
             link.close();
-            return Err(format!(
-                "expected {expected} at {address}, but found {node}; unless that node is \
-                 replacing it, correct [client.nodes]"
-            ));
+            return Err(LinkError::OtherNode { expected, address: address.into(), found: node });
         }
         let (learned, members) = watch::channel(BTreeMap::new());
         let learn =
             move |members: Vec<_>| drop(learned.send_replace(members.into_iter().collect()));
         let mut tasks = JoinSet::new();
-        let lane = async || link.open_lane().await.map_err(|error| format!("{node}: {error}"));
+        let lane = async || link.open_lane().await.map_err(|cause| LinkError::Lane { node, cause });
         let calls = Calls::start(lane().await?, &mut tasks);
         let pages = Calls::start(lane().await?, &mut tasks);
         let mut notices = Feed::open(lane().await?, &Request::Watch).await?;
@@ -100,11 +98,7 @@ impl Link {
         };
         if RELEASES_TOO_OLD.contains(&&*status.version) {
             link.close();
-            return Err(format!(
-                "{node} runs quorate {}, which this client does not support; upgrade the nodes \
-                 first, with a client of their own release",
-                status.version
-            ));
+            return Err(LinkError::TooOld { node, version: status.version });
         }
         let capabilities = match stated.get() {
             Some((driver, known)) if *driver == status.driver => *known,
@@ -130,7 +124,7 @@ impl Link {
                         // Fails only if there is no listener.
                         let _ = events.send(event);
                     }
-                    Err(problem) => break problem,
+                    Err(error) => break error.to_string(),
                 }
             }
         });
@@ -246,7 +240,7 @@ async fn capabilities(
     early: Option<Feed>,
     calls: &Calls,
     node: NodeId,
-) -> Result<Option<Capabilities>, String> {
+) -> Result<Option<Capabilities>, LinkError> {
     if let Some(mut early) = early
         && let Ok(stated) = early.next().await
     {
@@ -254,7 +248,7 @@ async fn capabilities(
     }
     let answer = calls.ask(&Request::Capabilities, Instant::now() + TIMEOUT_MAX).await;
     let stated = answer.ok().and_then(|answer| decode_all(&answer).ok());
-    stated.ok_or_else(|| format!("{node} did not report what its driver tolerates"))
+    stated.ok_or(LinkError::NoCapabilities { node })
 }
 
 /// Adds the timeline to a status.

@@ -7,6 +7,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::known_nodes::KnownNodes;
 use crate::link::{Link, Stated};
+use crate::link_error::{LinkError, Mismatch};
 use crate::timelines::Timelines;
 use crate::transport::Network;
 
@@ -174,19 +176,23 @@ impl Links {
     }
 
     /// Opens an additional link, which lasts until it is dropped or its node stops serving.
-    pub(crate) async fn open_secondary(&self, node: NodeId) -> Result<Arc<Link>, String> {
+    pub(crate) async fn open_secondary(&self, node: NodeId) -> Result<Arc<Link>, LinkError> {
         let link = self.open_lasting(node).await?;
         close_when_useless(&link);
         Ok(link)
     }
 
     /// Opens an additional link, which also stays while its node has no quorum.
-    pub(crate) async fn open_lasting(&self, node: NodeId) -> Result<Arc<Link>, String> {
+    pub(crate) async fn open_lasting(&self, node: NodeId) -> Result<Arc<Link>, LinkError> {
         self.without_events().one(node).await
     }
 
     /// Like `open_lasting`, at another address. If that works, all later links use it.
-    pub(crate) async fn open_at(&self, node: NodeId, address: &str) -> Result<Arc<Link>, String> {
+    pub(crate) async fn open_at(
+        &self,
+        node: NodeId,
+        address: &str,
+    ) -> Result<Arc<Link>, LinkError> {
         let link = self.without_events().open(Some(node), address.into()).await?;
         self.dialler.nodes.add(&link);
         Ok(link)
@@ -284,9 +290,12 @@ enum AbandonedLink {
 }
 
 /// Why there is no node to call.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum NoLink {
+    /// Holds the reason that the client's health shows.
+    #[error("{0}")]
     Unreachable(String),
+    #[error("the client was closed")]
     Closed,
 }
 
@@ -329,19 +338,19 @@ impl PreferredNode {
     }
 
     /// Returns the link to the preferred node, unless `current` turns out to be as good.
-    fn accept(self, opened: Arc<Link>, current: &Link) -> Result<Arc<Link>, String> {
+    fn accept(self, opened: Arc<Link>, current: &Link) -> Result<Arc<Link>, LinkError> {
         // Followers keep naming a leader whose disk is stalled. Returning to it would block calls
         // until the client leaves it again.
         let may_be_waiting = matches!(self, Self::Leader(_)) && !serves(&current.status());
         if may_be_waiting || serves(&opened.status()) {
             return Ok(opened);
         }
-        Err(format!("{} is not serving", opened.node))
+        Err(LinkError::NotServing { node: opened.node })
     }
 }
 
 /// A connection attempt.
-type Opening = Pin<Box<dyn Future<Output = Result<Arc<Link>, String>> + Send>>;
+type Opening = Pin<Box<dyn Future<Output = Result<Arc<Link>, LinkError>> + Send>>;
 
 impl LinkManager {
     async fn run(mut self) {
@@ -369,7 +378,7 @@ impl LinkManager {
                     self.stay(link).await;
                 }
                 Err(problem) => {
-                    self.set_state(ConnectionState::Connecting(problem));
+                    self.set_state(ConnectionState::Connecting(problem.to_string()));
                     tokio::time::sleep(backoff.jittered(fastrand::f64())).await;
                 }
             }
@@ -383,7 +392,7 @@ impl LinkManager {
         let first = link.status();
         match self.dialler.groups_of(&first) {
             Ok(groups) => self.dialler.groups.get_or_init(|| groups),
-            Err(problem) => return self.lost(&link, &problem),
+            Err(problem) => return self.lost(&link, problem),
         };
         self.dialler.nodes.learn(&link);
         self.reported.send_replace(Some(first));
@@ -392,7 +401,7 @@ impl LinkManager {
         loop {
             let reported = status.borrow_and_update().clone();
             if let Err(problem) = self.dialler.check(&reported) {
-                return self.lost(&link, &problem);
+                return self.lost(&link, problem);
             }
             self.dialler.nodes.learn(&link);
             let preferred = self.preferred(&reported);
@@ -401,7 +410,7 @@ impl LinkManager {
                 attempt = preferred.map(|preferred| (preferred, self.open(preferred, link.node)));
             }
             tokio::select! {
-                reason = link.lost() => return self.lost(&link, &reason),
+                reason = link.lost() => return self.lost(&link, reason),
                 Some(left) = self.leaving.recv() => match left {
                     AbandonedLink::Link(left) if left.as_ptr() == Arc::as_ptr(&link) => {
                         return self.lost(&link, "the node could not serve a request");
@@ -482,7 +491,7 @@ impl LinkManager {
         self.shunned.insert(node, Instant::now() + NODE_PAUSE);
     }
 
-    fn lost(&mut self, link: &Link, reason: &str) {
+    fn lost(&mut self, link: &Link, reason: impl Display) {
         self.shun(link.node);
         tracing::info!(node = %link.node, "disconnected: {reason}");
         let state = ConnectionState::Connecting(format!("{}: {reason}", link.node));
@@ -510,7 +519,7 @@ fn close_when_useless(link: &Arc<Link>) {
 /// Waits for the connection attempt. Returns `None` if there is none.
 async fn outcome(
     attempt: &mut Option<(PreferredNode, Opening)>,
-) -> Option<(PreferredNode, Result<Arc<Link>, String>)> {
+) -> Option<(PreferredNode, Result<Arc<Link>, LinkError>)> {
     match attempt {
         Some((preferred, opening)) => Some((*preferred, opening.await)),
         None => None,
@@ -538,22 +547,18 @@ impl Dialler {
     /// # Errors
     ///
     /// Fails if the number is out of range, or is not the known number.
-    fn groups_of(&self, reported: &Status) -> Result<u32, String> {
+    fn groups_of(&self, reported: &Status) -> Result<u32, Mismatch> {
         let groups = reported.home_groups().len();
         match (u32::try_from(groups), self.groups.get()) {
             (Ok(groups), None) if (1..=GROUPS_MAX).contains(&groups) => Ok(groups),
             (Ok(groups), Some(known)) if groups == *known => Ok(groups),
-            (_, None) => {
-                Err(format!("the node reports {groups} groups; expected 1 to {GROUPS_MAX}"))
-            }
-            (_, Some(known)) => {
-                Err(format!("the node reports {groups} groups, but this cluster has {known}"))
-            }
+            (_, None) => Err(Mismatch::GroupsOutOfRange { groups }),
+            (_, Some(&known)) => Err(Mismatch::OtherGroups { groups, known }),
         }
     }
 
     /// Checks that a node has the groups and the timeline that this client uses.
-    fn check(&self, reported: &Status) -> Result<(), String> {
+    fn check(&self, reported: &Status) -> Result<(), Mismatch> {
         self.groups_of(reported)?;
         // Without the right to monitor, a client cannot see whether a node has applied anything.
         let timeline = reported.timeline().or_else(|| serves(reported).then_some(Timeline::FIRST));
@@ -562,14 +567,14 @@ impl Dialler {
 
     /// Dials all nodes, so that the client begins in the newest timeline of a split cluster. After
     /// the first answer, the other nodes get [`STAGGER`].
-    async fn best(&self) -> Result<Arc<Link>, String> {
+    async fn best(&self) -> Result<Arc<Link>, LinkError> {
         let dials = self.nodes.all().into_keys().map(|node| self.clone().one(node));
         let mut attempts: JoinSet<_> = dials.collect();
         let (mut links, mut problems) = (Vec::new(), Vec::new());
         let mut deadline = Instant::now() + 2 * OPEN_TIMEOUT;
         while let Ok(Some(answered)) = tokio::time::timeout_at(deadline, attempts.join_next()).await
         {
-            match answered.unwrap_or_else(|error| Err(error.to_string())) {
+            match answered.unwrap_or_else(|error| Err(error.into())) {
                 Ok(link) => {
                     deadline = deadline.min(Instant::now() + STAGGER);
                     links.push(link);
@@ -577,23 +582,22 @@ impl Dialler {
                 Err(problem) => problems.push(problem),
             }
         }
-        problems.sort();
         // A node that answered early may have turned out to be in an abandoned timeline.
         let current = links.into_iter().filter(|link| self.check(&link.status()).is_ok());
         let best = current.max_by_key(|link| {
             let status = link.status();
             (serves(&status), leader(&status) == Some(link.node))
         });
-        best.ok_or_else(|| problems.join("; "))
+        best.ok_or(LinkError::All(problems))
     }
 
     /// Learns the members from the first seed that knows any.
-    async fn ask_seeds(&self) -> Result<(), String> {
+    async fn ask_seeds(&self) -> Result<(), LinkError> {
         let seeds = self.nodes.seeds.iter().cloned();
         let mut attempts: JoinSet<_> = seeds.map(|seed| self.clone().open(None, seed)).collect();
         let mut problems = Vec::new();
         while let Some(answered) = attempts.join_next().await {
-            match answered.unwrap_or_else(|error| Err(error.to_string())) {
+            match answered.unwrap_or_else(|error| Err(error.into())) {
                 Ok(link) => {
                     self.nodes.learn(&link);
                     if !link.members().is_empty() {
@@ -603,22 +607,21 @@ impl Dialler {
                 Err(problem) => problems.push(problem),
             }
         }
-        problems.sort();
-        Err(problems.join("; "))
+        Err(LinkError::All(problems))
     }
 
-    async fn one(self, node: NodeId) -> Result<Arc<Link>, String> {
-        let address = self.nodes.address(node).ok_or_else(|| format!("{node} is no member"))?;
+    async fn one(self, node: NodeId) -> Result<Arc<Link>, LinkError> {
+        let address = self.nodes.address(node).ok_or(LinkError::NoMember { node })?;
         self.open(Some(node), address).await
     }
 
-    async fn open(self, node: Option<NodeId>, address: String) -> Result<Arc<Link>, String> {
+    async fn open(self, node: Option<NodeId>, address: String) -> Result<Arc<Link>, LinkError> {
         let opened = Link::open(&self.network, node, &address, self.events.clone(), &self.stated);
-        let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await.unwrap_or_else(|_| {
-            let node = node.map_or_else(|| "the node".into(), |node| node.to_string());
-            Err(format!("{node} at {address} sent no status within {}s", OPEN_TIMEOUT.as_secs()))
-        })?;
-        self.check(&opened.status()).map_err(|problem| format!("{}: {problem}", opened.node))?;
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await;
+        let opened =
+            opened.map_err(|_| LinkError::NoStatus { node, address, within: OPEN_TIMEOUT })??;
+        self.check(&opened.status())
+            .map_err(|cause| LinkError::Mismatch { node: opened.node, cause })?;
         Ok(opened)
     }
 
@@ -629,7 +632,7 @@ impl Dialler {
         &self,
         first: Option<NodeId>,
         last: &BTreeSet<NodeId>,
-    ) -> Result<Arc<Link>, String> {
+    ) -> Result<Arc<Link>, LinkError> {
         let mut order: Vec<_> = self.nodes.all().into_keys().collect();
         fastrand::shuffle(&mut order);
         let is_last = |node: &NodeId| last.contains(node) || self.distrusted.contains(node);
@@ -660,10 +663,9 @@ impl Dialler {
                     Some(Ok(Ok(link))) if serves(&link.status()) => return Ok(link),
                     Some(Ok(Ok(link))) => waiting = Some(link),
                     Some(Ok(Err(problem))) => problems.push(problem),
-                    Some(Err(error)) => problems.push(error.to_string()),
+                    Some(Err(error)) => problems.push(error.into()),
                     None if order.len() == 0 => {
-                        problems.sort();
-                        return waiting.ok_or_else(|| problems.join("; "));
+                        return waiting.ok_or(LinkError::All(problems));
                     }
                     None => break,
                 }

@@ -29,6 +29,7 @@ use crate::call::Unanswered;
 use crate::confirm::{Merge, Validators};
 use crate::link::Link;
 use crate::links::{ConnectionState, Links, NoLink};
+use crate::proof_error::{ChangesError, InvalidProof};
 use crate::protocol::{self, Malformed, REQUEST_BYTES_MAX, ReadFailure, Request};
 use crate::refusals::{Confirmer, NeverApplied};
 use crate::transport::Network;
@@ -93,6 +94,15 @@ impl CallError {
             Self::Closed => ReadError::Closed,
         }
     }
+}
+
+/// Why no node has proved the configured `known_changes`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KnownChangesError {
+    #[error(transparent)]
+    NoLink(#[from] NoLink),
+    #[error(transparent)]
+    Unproved(#[from] ChangesError),
 }
 
 /// The state of a call across its attempts.
@@ -181,7 +191,10 @@ impl Remote {
     /// # Errors
     ///
     /// Returns the last node's error if no node can.
-    pub(crate) async fn find_known_changes(&self, within: Duration) -> Result<(), String> {
+    pub(crate) async fn find_known_changes(
+        &self,
+        within: Duration,
+    ) -> Result<(), KnownChangesError> {
         let Some(trust) = &self.trust else { return Ok(()) };
         if self.validators.is_some() && trust.has_known_changes() {
             return Ok(());
@@ -189,15 +202,11 @@ impl Remote {
         let deadline = Instant::now() + within;
         let mut asked = BTreeSet::new();
         loop {
-            let link = match self.links.current(deadline).await {
-                Ok(link) => link,
-                Err(NoLink::Unreachable(problem)) => return Err(problem),
-                Err(NoLink::Closed) => return Err("the client was closed".into()),
-            };
+            let link = self.links.current(deadline).await?;
             match trust.knows_changes(&link, within).await {
                 Ok(()) => return Ok(()),
                 Err(problem) if !asked.insert(link.node) || Instant::now() >= deadline => {
-                    return Err(problem);
+                    return Err(problem.into());
                 }
                 // The node may be lying or lagging.
                 Err(_) => self.links.leave(&link).await,
@@ -299,11 +308,12 @@ impl Remote {
         request: &Request,
         decisions: &mut [Decision],
         link: &Link,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Box<InvalidProof>> {
         let Some(trust) = &self.trust else { return Ok(true) };
         let frames = request.proven_frames();
         if frames.len() != decisions.len() {
-            return Err(format!("expected {} decisions, got {}", frames.len(), decisions.len()));
+            let (expected, found) = (frames.len(), decisions.len());
+            return Err(Box::new(InvalidProof::OtherCount { expected, found }));
         }
         let mut is_whole = true;
         for (frame, decision) in frames.iter().zip(decisions) {
@@ -362,7 +372,7 @@ impl Remote {
                 && let Ok(mut answer) = protocol::decode(&body)
                 && self.is_credible::<T>(call, request, &mut answer, &link).await
                 && let Ok(mut decided) = answer
-                && self.verify(call, request, decided.decisions(), &link).await == Ok(true)
+                && let Ok(true) = self.verify(call, request, decided.decisions(), &link).await
             {
                 call.unproven.iter().for_each(|node| self.links.distrust(*node));
                 self.links.leave(main).await;

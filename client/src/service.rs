@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::account::{Accounts, Budget};
 use crate::authorizer::{Authorizer, redact};
 use crate::backup;
-use crate::dispatch::{Call, Dispatcher, LaneEnd, ended, next};
+use crate::dispatch::{Call, Dispatcher, LaneEnd, next};
 use crate::life_cycle::{LifeCycle, Stage};
 use crate::operator::Operator;
 use crate::problem_source::ProblemSource;
@@ -212,12 +212,12 @@ impl Service {
                             // Pause, because a client that knows no other node would reconnect at
                             // once.
                             tokio::time::sleep(STATUS_INTERVAL).await;
-                            Err(reason.into())
+                            Err(LaneEnd::NotAdmitted { reason })
                         }
                     };
                 }
             };
-            sender.send(answer).await.map_err(ended)?;
+            sender.send(answer).await?;
         }
         Ok(None)
     }
@@ -273,7 +273,10 @@ impl Service {
         let reason = format!("this node runs quorate {}; upgrade the client", status.version);
         status.groups.truncate(status.home_groups().len());
         (status.added_groups, status.health) = (0, Health::Waiting { reason });
-        sender.send(protocol::answer(0, &Notice::Status(Box::new(status)))).await.map_err(ended)
+        sender
+            .send(protocol::answer(0, &Notice::Status(Box::new(status))))
+            .await
+            .map_err(LaneEnd::Lane)
     }
 
     /// Streams the node's events and status changes, after the notice `first`.
@@ -304,12 +307,12 @@ impl Service {
                     None => more = false,
                 },
                 // The client sends nothing more on this lane, and only closes it.
-                ended = receiver.next() => return ended.map(drop).map_err(self::ended),
+                ended = receiver.next() => return ended.map(drop).map_err(LaneEnd::Lane),
             }
             stage = self.life.stage();
             if !schedule.is_due(Instant::now()) {
                 if !messages.is_empty() {
-                    sender.send(messages).await.map_err(ended)?;
+                    sender.send(messages).await?;
                 }
                 continue;
             }
@@ -332,7 +335,7 @@ impl Service {
                 reported = Some(status);
             }
             if !messages.is_empty() {
-                sender.send(messages).await.map_err(ended)?;
+                sender.send(messages).await?;
             }
         }
     }
@@ -449,7 +452,7 @@ async fn subscribe(
         Ok(subscription) => (Ok(subscription.cursor()), Some(subscription)),
         Err(error) => (Err(error), None),
     };
-    held.send(protocol::answer(frames.number, &answer)).await.map_err(ended)?;
+    held.send(protocol::answer(frames.number, &answer)).await?;
     drop(held);
     let Some(subscription) = subscription else { return Ok(()) };
     let mut reported = subscription.cursor();
@@ -458,25 +461,25 @@ async fn subscribe(
     loop {
         tokio::select! {
             end = subscription.ended() => {
-                return frames.send(&SubscriptionMessage::End(end)).await.map_err(ended);
+                return frames.send(&SubscriptionMessage::End(end)).await.map_err(LaneEnd::Lane);
             }
             () = frames.broken.notified() => return Ok(()),
-            message = receiver.next() => match message.map_err(ended)? {
+            message = receiver.next() => match message? {
                 None => return Ok(()),
-                Some(message) => match protocol::read_request(message).map_err(ended)? {
+                Some(message) => match protocol::read_request(message)? {
                     (_, _, Request::Taken)
                         if frames.ahead.available_permits() < BATCHES_AHEAD =>
                     {
                         frames.ahead.add_permits(1);
                     }
-                    _ => return Err("unexpected request on a subscription lane".into()),
+                    _ => return Err(LaneEnd::UnexpectedRequest),
                 },
             },
             _ = ticks.tick() => {
                 let cursor = subscription.cursor();
                 if cursor != reported {
                     let progress = SubscriptionMessage::Progress(cursor.clone());
-                    frames.send(&progress).await.map_err(ended)?;
+                    frames.send(&progress).await?;
                     reported = cursor;
                 }
             }

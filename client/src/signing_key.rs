@@ -21,21 +21,32 @@ const FILE_BYTES_MAX: u64 = 4096;
 ///
 /// The file is unreadable or invalid, or other users can access it.
 pub fn read_signing_key(path: &Path, principal: &str) -> Result<PrincipalKey, ClientError> {
-    let key = read(path).map_err(|problem| ClientError::config(path.display(), problem))?;
+    let key = read(path).map_err(|error| ClientError::config(path.display(), error.to_string()))?;
     Ok(PrincipalKey::new(principal, move |message| {
         Ok(key.sign(message).map_err(io::Error::other)?.as_bytes().to_vec())
     }))
 }
 
-fn read(path: &Path) -> Result<SigningKey, String> {
-    let file = File::open(path).map_err(|error| error.to_string())?;
-    let metadata = file.metadata().map_err(|error| error.to_string())?;
+/// Why a key file is unusable.
+#[derive(Debug, thiserror::Error)]
+enum KeyFileError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("other users can access it (mode {mode:04o}); {}", key_file::ADVICE)]
+    Exposed { mode: u32 },
+    #[error("expected a key from `quorate access keygen`")]
+    NoKey,
+}
+
+fn read(path: &Path) -> Result<SigningKey, KeyFileError> {
+    let file = File::open(path)?;
+    let metadata = file.metadata()?;
     if let Some(mode) = key_file::exposed_mode(&metadata).filter(|_| !metadata.is_dir()) {
-        return Err(format!("other users can access it (mode {mode:04o}); {}", key_file::ADVICE));
+        return Err(KeyFileError::Exposed { mode });
     }
     let mut text = String::new();
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| error.to_string())?;
-    SigningKey::from_text(&text).map_err(|_| "expected a key from `quorate access keygen`".into())
+    file.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
+    SigningKey::from_text(&text).map_err(|_| KeyFileError::NoKey)
 }
 
 /// Reads `signing_key_file`, if set, as the key of the client that `identity` names.

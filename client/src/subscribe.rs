@@ -18,7 +18,7 @@ use quorate_transport_quic::LaneError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::feed::Feed;
+use crate::feed::{Feed, FeedError};
 use crate::history_id;
 use crate::link::{Link, RESERVED_LANES};
 use crate::links::{Links, NoLink};
@@ -74,8 +74,8 @@ pub(crate) async fn subscribe(
                 tokio::time::sleep(PAUSE).await;
             }
             Ok(Err(error)) => return Err(error),
-            Err(problem) if Instant::now() >= deadline => {
-                return Err(SubscribeError::Unreachable { problem });
+            Err(error) if Instant::now() >= deadline => {
+                return Err(SubscribeError::Unreachable { problem: error.to_string() });
             }
             Err(_) => {
                 links.leave(&link).await;
@@ -100,7 +100,7 @@ async fn begin(
     wanted: &Wanted,
     from: &Cursor,
     until: Instant,
-) -> Result<Result<FrameReceiver, SubscribeError>, String> {
+) -> Result<Result<FrameReceiver, SubscribeError>, FeedError> {
     loop {
         let begun = FrameReceiver::begin(link, wanted, from).await;
         let Ok(Err(SubscribeError::Compacted { .. })) = begun else { return begun };
@@ -125,17 +125,17 @@ async fn begin_on_others(
     from: &Cursor,
 ) -> Result<Option<FrameReceiver>, AvailabilityUnknown> {
     let others = links.others(link.node).map(|node| async move {
-        let link = links.open_secondary(node).await?;
-        let begun = FrameReceiver::begin(&link, wanted, from).await?;
-        Ok::<_, String>(begun.map(|stream| FrameReceiver { _secondary: Some(link), ..stream }))
+        let link = links.open_secondary(node).await.ok()?;
+        let begun = FrameReceiver::begin(&link, wanted, from).await.ok()?;
+        Some(begun.map(|stream| FrameReceiver { _secondary: Some(link), ..stream }))
     });
     let mut others: FuturesUnordered<_> = others.collect();
     let mut none = Ok(None);
     while let Some(other) = others.next().await {
         match other {
-            Ok(Ok(stream)) => return Ok(Some(stream)),
-            Ok(Err(SubscribeError::Compacted { .. })) => {}
-            Ok(Err(_)) | Err(_) => none = Err(AvailabilityUnknown),
+            Some(Ok(stream)) => return Ok(Some(stream)),
+            Some(Err(SubscribeError::Compacted { .. })) => {}
+            Some(Err(_)) | None => none = Err(AvailabilityUnknown),
         }
     }
     none
@@ -239,7 +239,7 @@ impl FrameReceiver {
         link: &Arc<Link>,
         wanted: &Wanted,
         from: &Cursor,
-    ) -> Result<Result<Self, SubscribeError>, String> {
+    ) -> Result<Result<Self, SubscribeError>, FeedError> {
         let (scope, from) = (wanted.scope.clone(), from.clone());
         let request = match wanted.replies {
             _ if wanted.needs_void_marks => Request::SubscribeWithoutVoids { scope, from },
@@ -254,7 +254,7 @@ impl FrameReceiver {
                     let resource = Resource::Subscriptions;
                     return Ok(Err(SubscribeError::Overloaded { resource, limit }));
                 }
-                lane => lane.map_err(|error| error.to_string())?,
+                lane => lane?,
             };
             let mut feed = Feed::open(lane, &request).await?;
             let answer: Result<Cursor, SubscribeError> = feed.next().await?;
@@ -266,10 +266,8 @@ impl FrameReceiver {
                 lacks_history_id: false,
             }))
         };
-        tokio::time::timeout(SUBSCRIBE_TIMEOUT, begun).await.unwrap_or_else(|_| {
-            let within = SUBSCRIBE_TIMEOUT.as_secs();
-            Err(format!("{} did not answer within {within}s", link.node))
-        })
+        let begun = tokio::time::timeout(SUBSCRIBE_TIMEOUT, begun).await;
+        begun.map_err(|_| FeedError::NotBegun { node: link.node, within: SUBSCRIBE_TIMEOUT })?
     }
 }
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate_replicator::Timeline;
 
+use crate::link_error::Mismatch;
+
 /// The newest timeline that any node has reported to this client.
 #[derive(Clone, Debug)]
 pub(crate) struct Timelines(Option<Arc<Mutex<Timeline>>>);
@@ -23,14 +25,11 @@ impl Timelines {
     }
 
     /// Follows a node into a newer timeline, and refuses a node in an older one.
-    pub(crate) fn check(&self, found: Timeline) -> Result<(), String> {
+    pub(crate) fn check(&self, found: Timeline) -> Result<(), Mismatch> {
         let Some(newest) = &self.0 else { return Ok(()) };
         let mut newest = newest.lock();
         if (found.began(), found.id) < (newest.began(), newest.id) {
-            return Err(format!(
-                "the node is in timeline {found}, but a restore or recovery has replaced that with \
-                 {newest}; take the node out of service"
-            ));
+            return Err(Mismatch::OldTimeline { found, newest: *newest });
         }
         *newest = found;
         Ok(())

@@ -28,21 +28,22 @@ use tokio::time::Instant;
 
 use crate::heights::{ReportedHeight, VerifiedHeight};
 use crate::link::Link;
+use crate::proof_error::{ChangesError, InvalidProof};
 use crate::protocol::{self, Request};
 
 /// Why the proof of an accepted frame could not be verified.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum VerifyError {
     /// The proof is invalid: the node is lying, or is behind this client.
-    Invalid(String),
+    Invalid(Box<InvalidProof>),
     /// No usable proof exists, though the node may be honest: the log was trimmed, or the signers
     /// are no longer validators.
     Unproved,
 }
 
-impl From<String> for VerifyError {
-    fn from(problem: String) -> Self {
-        Self::Invalid(problem)
+impl From<InvalidProof> for VerifyError {
+    fn from(problem: InvalidProof) -> Self {
+        Self::Invalid(Box::new(problem))
     }
 }
 
@@ -129,7 +130,7 @@ impl Trust {
         group: GroupId,
         link: &Link,
         within: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangesError> {
         if !self.has_known_changes() {
             self.knows_changes(link, within).await?;
         }
@@ -152,18 +153,16 @@ impl Trust {
     ) -> Result<(), VerifyError> {
         let position = commit.position;
         let proof =
-            FrameProof::decode_with(path, &frame.payload).map_err(|error| error.to_string())?;
+            FrameProof::decode_with(path, &frame.payload).map_err(InvalidProof::Malformed)?;
         let reported = link.calls.heights().get(position.group, position.index);
-        let reported = reported.ok_or_else(|| {
-            "the node did not send the signed header of the frame's batch".to_owned()
-        })?;
+        let reported = reported.ok_or(InvalidProof::NoHeader)?;
         let verified = reported
             .verified
             .get_or_try_init(|| self.verify_height(&reported, link, within))
             .await?;
-        let proven = proof.verify(&verified.header.body).map_err(|error| error.to_string())?;
+        let proven = proof.verify(&verified.header.body).map_err(InvalidProof::Malformed)?;
         if proven.slot != position.slot || !is_match(frame, &proven) {
-            return Err(VerifyError::Invalid("the proof is for another frame".into()));
+            return Err(InvalidProof::OtherFrame.into());
         }
         let [validators, height] = verified.pieces.clone();
         commit.proof = Some(Proof::of([validators, height, proof.encode().into()]));
@@ -184,9 +183,9 @@ impl Trust {
         match self.learn(group, link, within).await {
             Ok(true) => self.of(group, |it| it.verify_height(reported)),
             Ok(false) => Err(VerifyError::Invalid(problem)),
-            Err(other) => Err(VerifyError::Invalid(format!(
-                "{problem}; cannot fetch validator changes: {other}"
-            ))),
+            Err(cause) => {
+                Err(InvalidProof::ChangesUnknown { problem, cause: Box::new(cause) }.into())
+            }
         }
     }
 
@@ -195,29 +194,33 @@ impl Trust {
     /// # Errors
     ///
     /// Names the first change that the node does not prove.
-    pub(crate) async fn knows_changes(&self, link: &Link, within: Duration) -> Result<(), String> {
+    pub(crate) async fn knows_changes(
+        &self,
+        link: &Link,
+        within: Duration,
+    ) -> Result<(), ChangesError> {
         for (group, known) in (0..).map(GroupId::new).zip(&self.known_changes) {
             self.learn(group, link, within).await?;
             if self.of(group, |it| it.history.changed()) < known.height {
-                return Err(format!(
-                    "{} cannot prove a validator change of {group} at {known}; compare it with \
-                     the \"change\" lines in the output of `quorate audit`",
-                    link.node
-                ));
+                return Err(ChangesError::Missing { node: link.node, group, known: *known });
             }
         }
         Ok(())
     }
 
     /// Fetches and applies new validator changes. Returns whether there were any.
-    async fn learn(&self, group: GroupId, link: &Link, within: Duration) -> Result<bool, String> {
+    async fn learn(
+        &self,
+        group: GroupId,
+        link: &Link,
+        within: Duration,
+    ) -> Result<bool, ChangesError> {
         let after = self.of(group, |it| it.history.changed());
         let deadline = Instant::now() + within;
         let answer = link.pages.ask(&Request::MemberBatches { group, after }, deadline).await;
-        let answer = answer.map_err(|_| "the node did not answer".to_owned())?;
-        let changes: Result<Vec<DecidedBatch>, ReadError> =
-            protocol::decode(&answer).map_err(|malformed| malformed.to_string())?;
-        let changes = changes.map_err(|error| error.to_string())?;
+        let answer = answer.map_err(|_| ChangesError::NoAnswer)?;
+        let changes: Result<Vec<DecidedBatch>, ReadError> = protocol::decode(&answer)?;
+        let changes = changes?;
         if changes.is_empty() {
             return Ok(false);
         }
@@ -240,15 +243,15 @@ impl Validators {
         let (head, proof) = (&reported.height.head, &reported.height.proof);
         let header = self.history.verify_recent(head, proof).map_err(|error| match error {
             HistoryError::Left { .. } => VerifyError::Unproved,
-            error => VerifyError::Invalid(error.to_string()),
+            error => InvalidProof::History(error).into(),
         })?;
         let (height, kind) = (header.height, header.kind);
         if height != reported.height.index {
-            let problem = format!("expected height {}, got {height}", reported.height.index);
-            return Err(VerifyError::Invalid(problem));
+            let expected = reported.height.index;
+            return Err(InvalidProof::OtherHeight { expected, found: height }.into());
         }
         if kind != BodyKind::Frames {
-            return Err(VerifyError::Invalid(format!("height {height} carries {}", kind.name())));
+            return Err(InvalidProof::NoFrames { height, kind }.into());
         }
         Ok(VerifiedHeight::new(header, self.proof.clone(), &reported.height))
     }
@@ -261,10 +264,10 @@ impl Validators {
         genesis: &Genesis,
         changes: Vec<DecidedBatch>,
         known: Option<&Tip>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ChangesError> {
         let mut next = self.clone();
         for change in changes {
-            let header = Header::decode(&change.head).map_err(|error| error.to_string())?;
+            let header = Header::decode(&change.head)?;
             // A concurrent call may have applied this change already.
             let before = next.history.changed();
             if header.height <= before {
@@ -274,9 +277,9 @@ impl Validators {
                 && (before + 1..=header.height).contains(&known.height)
                 && (header.height, header.id()) != (known.height, known.id)
             {
-                return Err(format!("the node's history conflicts with the change at {known}"));
+                return Err(ChangesError::Conflict { known: *known });
             }
-            next.history.push(decided(&change)).map_err(|error| error.to_string())?;
+            next.history.push(decided(&change))?;
             next.changes.push(change);
         }
         let (group, changes) = (next.history.group(), next.changes.iter().map(decided));

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::link::Link;
+use crate::link_error::LinkError;
 use crate::links::{BACKOFF, Links};
 use crate::trust::Trust;
 
@@ -78,7 +79,7 @@ impl Dialler {
         while self.wanted().contains(&node) {
             let failure = match self.dial(node, attempts.next().unwrap_or_default()).await {
                 Ok(link) => self.learn_from(&link, || backoff.reset()).await,
-                Err(failure) => failure,
+                Err(error) => error.to_string(),
             };
             self.contacts.send_modify(|it| drop(it.failures.insert(node, failure)));
             sleep(backoff.jittered(fastrand::f64())).await;
@@ -88,7 +89,7 @@ impl Dialler {
     }
 
     /// Dials the addresses of `node` in turn, the listed one first.
-    async fn dial(&self, node: NodeId, attempt: usize) -> Result<Arc<Link>, String> {
+    async fn dial(&self, node: NodeId, attempt: usize) -> Result<Arc<Link>, LinkError> {
         let listed = self.listed.get(&node);
         let reported = |link: &Arc<Link>| link.members().remove(&node);
         let others: BTreeSet<_> =
@@ -97,7 +98,7 @@ impl Dialler {
             listed.into_iter().chain(others.iter().filter(|it| Some(*it) != listed)),
         );
         let address = attempt.checked_rem(all.len()).map(|at| all[at]);
-        let address = address.ok_or_else(|| format!("no node reports the address of {node}"))?;
+        let address = address.ok_or(LinkError::NoAddress { node })?;
         self.links.open_at(node, address).await
     }
 
@@ -107,7 +108,11 @@ impl Dialler {
         loop {
             if let Err(failure) = self.trust.catch_up(GROUP, link, LEARN_INTERVAL).await {
                 // The reason for a close says more than the call that it has ended.
-                return if link.is_lost() { link.lost().await.to_string() } else { failure };
+                return if link.is_lost() {
+                    link.lost().await.to_string()
+                } else {
+                    failure.to_string()
+                };
             }
             self.contacts.send_modify(|contacts| {
                 contacts.failures.remove(&link.node);

@@ -286,7 +286,10 @@ async fn unreachable_cluster_error_names_each_node() {
     assert!(error.to_string().contains("n1"), "{error}");
     let statuses = client.statuses(short).await;
     assert_eq!(statuses.len(), 1);
-    assert!(statuses[0].1.as_ref().unwrap_err().contains("n1 at 127.0.0.1:"), "{statuses:?}");
+    assert!(
+        statuses[0].1.as_ref().unwrap_err().to_string().contains("n1 at 127.0.0.1:"),
+        "{statuses:?}"
+    );
     served.serve(0);
     client.kv().put(&shard(), b"a", b"", put()).await.unwrap();
     assert!(client.statuses(WITHIN).await[0].1.is_ok());
