@@ -19,4 +19,4 @@ mod newcomer;
 pub use addresses::AddressBook;
 pub use healer::Healer;
 pub use introduction::{Introduction, RequestedRole};
-pub use newcomer::{Enrolment, Newcomer, founder_ids};
+pub use newcomer::{Enrolment, EnrolmentError, Newcomer, founder_ids};

@@ -100,7 +100,7 @@ impl Healer {
             match step {
                 Ok(Some(change)) => changes.push((applicant.tried_at, node, change)),
                 Ok(None) => applicant.note.clear(),
-                Err(note) => applicant.note = note,
+                Err(obstacle) => applicant.note = obstacle.to_string(),
             }
         }
         let Some((_, node, change)) = changes.into_iter().min_by_key(|(tried_at, ..)| *tried_at)
@@ -134,6 +134,20 @@ impl Healer {
     }
 }
 
+/// What keeps an applicant from its role. The leader sends the message to the applicant.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("{old} has the same address, {address}, and is replaced only if it stays silent")]
+    SameAddress { old: NodeId, address: String },
+    #[error(
+        "it waits for {missed} to answer, and replaces it after {after:?} of silence; if {missed} \
+         is gone, `quorate member remove {missed}` ends the wait"
+    )]
+    VoterMissed { missed: NodeId, after: Duration },
+    #[error("most voters cannot dial it at {address}; check --advertise")]
+    Unreached { address: String },
+}
+
 /// What the leader knows at one moment.
 struct View<'a> {
     now: Now,
@@ -154,7 +168,11 @@ impl View<'_> {
     }
 
     /// Returns the next change for an applicant, if any, or what keeps it from its role.
-    fn step(&self, node: NodeId, applicant: &Introduction) -> Result<Option<MemberChange>, String> {
+    fn step(
+        &self,
+        node: NodeId,
+        applicant: &Introduction,
+    ) -> Result<Option<MemberChange>, Obstacle> {
         let (first, address) = (&self.groups[0], applicant.address().unwrap_or_default());
         let votes = |node| self.groups.iter().any(|group| group.members.contains(&node));
         let votes_first = |node| first.members.contains(&node);
@@ -202,25 +220,20 @@ impl View<'_> {
         let change = match (old_self, applicant.role, applicant.replace_after.zip(missed)) {
             (Some(old), ..) if self.is_silent(old) => Some(replace(old)),
             (Some(old), ..) => {
-                return Err(format!(
-                    "{old} has the same address, {address}, and is replaced only if it stays silent"
-                ));
+                return Err(Obstacle::SameAddress { old, address: address.into() });
             }
             _ if votes_first(node) => Some(MemberChange::Promote { node }),
             (_, RequestedRole::Spare(after), _) => lost(after).map(replace),
-            (.., Some((after, missed))) => Some(lost(after).map(replace).ok_or_else(|| {
-                format!(
-                    "it waits for {missed} to answer, and replaces it after {after:?} of silence; \
-                 if {missed} is gone, `quorate member remove {missed}` ends the wait"
-                )
-            })?),
+            (.., Some((after, &missed))) => {
+                Some(lost(after).map(replace).ok_or(Obstacle::VoterMissed { missed, after })?)
+            }
             _ => Some(MemberChange::Promote { node }),
         };
         let voters = first.members.iter().filter_map(|voter| self.healer.applicants.get(voter));
         let is_reached =
             2 * voters.filter(|it| reaches(&it.last, node)).count() > first.members.len();
         if change.is_some() && !votes_first(node) && !is_reached {
-            return Err(format!("most voters cannot dial it at {address}; check --advertise"));
+            return Err(Obstacle::Unreached { address: address.into() });
         }
         Ok(change)
     }

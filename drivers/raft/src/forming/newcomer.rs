@@ -5,6 +5,7 @@
 //! engine then founds the cluster only with all founders.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::ops::Range;
 
 use quorate_replicator::{NodeId, planted};
@@ -45,6 +46,57 @@ pub struct Enrolment {
     pub addresses: AddressBook,
     /// The founding that it joins, if it is known.
     pub founding: Option<u64>,
+}
+
+/// Why a newcomer cannot begin yet. The message says what it waits for.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(transparent)]
+pub struct EnrolmentError(Delay);
+
+/// The causes of an [`EnrolmentError`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Delay {
+    #[error(
+        "the cluster is split: {one} and {other} continue different histories; stop the wrong one, \
+         or name the right one with --join"
+    )]
+    Split { one: String, other: String },
+    /// Each pair has the numbers of home groups and of added groups.
+    #[error(
+        "another node has shard.groups = {} and shard.added_groups = {}, and this one {} and {}; \
+         give all nodes the same settings",
+        .theirs.0, .theirs.1, .own.0, .own.1
+    )]
+    OtherGroups { theirs: (u32, u32), own: (u32, u32) },
+    /// `failures` has the message of each introduction that has failed.
+    #[error(
+        "this node has no data and finds no cluster to join, and {obstacle}{}",
+        .failures.iter().flat_map(|failure| ["; ", failure.as_str()]).collect::<String>()
+    )]
+    NoCluster { obstacle: Obstacle, failures: Vec<String> },
+}
+
+/// Why a newcomer does not found a cluster.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Obstacle {
+    #[error("{node} is joining one, so it founds none")]
+    Joining { node: NodeId },
+    #[error(
+        "a restored or recovered one runs elsewhere, so it founds none; to join that, name it with \
+         --join"
+    )]
+    Probed,
+    #[error(
+        "its secret does not permit a founding, or no longer; for a new cluster, run `quorate \
+         init-cluster` again"
+    )]
+    NoPermit,
+    #[error("no address of a founder leads to it (behind NAT, set --advertise)")]
+    NoFounder,
+    #[error("all founders are needed to found one")]
+    FoundersMissing,
+    #[error("both {one} and {other} lead to it")]
+    TwoAddresses { one: String, other: String },
 }
 
 /// Returns the ids of this many founders. There is at least one, because a node without any
@@ -96,10 +148,10 @@ impl Newcomer {
     /// What the node waits for.
     pub fn decide(
         &self,
-        answers: &BTreeMap<String, Result<Introduction, String>>,
+        answers: &BTreeMap<String, Result<Introduction, impl Display>>,
         may_found: bool,
         random: &mut fastrand::Rng,
-    ) -> Result<Enrolment, String> {
+    ) -> Result<Enrolment, EnrolmentError> {
         let founders = founder_ids(self.founders.len());
         let members = answers.iter().filter_map(|(at, answer)| Some((at, answer.as_ref().ok()?)));
         let mut members = members.filter(|(_, it)| !it.members.is_empty());
@@ -107,10 +159,7 @@ impl Newcomer {
         if let Some((one, member)) = asked
             && let Some((other, _)) = members.find(|(_, it)| it.is_foreign_to(member))
         {
-            return Err(format!(
-                "the cluster is split: {one} and {other} continue different histories; stop the \
-                 wrong one, or name the right one with --join"
-            ));
+            return Err(EnrolmentError(Delay::Split { one: one.clone(), other: other.clone() }));
         }
         if let Some(member) = asked.map(|(_, member)| member).or(self.member.as_ref()) {
             self.check_groups(member)?;
@@ -135,16 +184,10 @@ impl Newcomer {
         let listed = || founders.iter().copied().zip(&self.founders);
         let own: Vec<_> = listed().filter(|(_, address)| is_own(address)).collect();
         let obstacle = match (&own[..], self.joining) {
-            (_, Some(node)) => format!("{node} is joining one, so it founds none"),
-            _ if self.is_probed => {
-                "a restored or recovered one runs elsewhere, so it founds none; \
-                                    to join that, name it with --join"
-                    .into()
-            }
-            _ if !may_found => "its secret does not permit a founding, or no longer; for a new \
-                                cluster, run `quorate init-cluster` again"
-                .into(),
-            ([], _) => "no address of a founder leads to it (behind NAT, set --advertise)".into(),
+            (_, Some(node)) => Obstacle::Joining { node },
+            _ if self.is_probed => Obstacle::Probed,
+            _ if !may_found => Obstacle::NoPermit,
+            ([], _) => Obstacle::NoFounder,
             ([(node, _)], _) => {
                 let founders = listed().filter(|(_, it)| answer(it).is_some() || is_own(it));
                 let founders: Vec<_> = founders.map(|(node, _)| node).collect();
@@ -155,25 +198,24 @@ impl Newcomer {
                     let addresses = AddressBook::of_founders(&self.founders);
                     return Ok(Enrolment { node: *node, founders, addresses, founding: None });
                 }
-                "all founders are needed to found one".into()
+                Obstacle::FoundersMissing
             }
-            ([(_, one), (_, other), ..], _) => format!("both {one} and {other} lead to it"),
+            ([(_, one), (_, other), ..], _) => {
+                Obstacle::TwoAddresses { one: (*one).clone(), other: (*other).clone() }
+            }
         };
         let errors = answers.values().filter_map(|answer| answer.as_ref().err());
-        let errors: String = errors.map(|error| format!("; {error}")).collect();
-        Err(format!("this node has no data and finds no cluster to join, and {obstacle}{errors}"))
+        let failures = errors.map(ToString::to_string).collect();
+        Err(EnrolmentError(Delay::NoCluster { obstacle, failures }))
     }
 
     /// A data directory keeps its number of groups, so a wrong one must not be stored.
-    fn check_groups(&self, theirs: &Introduction) -> Result<(), String> {
+    fn check_groups(&self, theirs: &Introduction) -> Result<(), EnrolmentError> {
         let ((home, added), (own_home, own_added)) = (theirs.groups, self.own.groups);
         if own_home == home && own_added >= added {
             return Ok(());
         }
-        Err(format!(
-            "another node has shard.groups = {home} and shard.added_groups = {added}, and this one \
-             {own_home} and {own_added}; give all nodes the same settings"
-        ))
+        Err(EnrolmentError(Delay::OtherGroups { theirs: theirs.groups, own: self.own.groups }))
     }
 }
 
@@ -187,11 +229,14 @@ mod tests {
     }
 
     /// Decides for process 2, given the answers at the three founders' addresses.
-    fn decide(answers: [Option<Introduction>; 3], may_found: bool) -> Result<NodeId, String> {
+    fn decide(
+        answers: [Option<Introduction>; 3],
+        may_found: bool,
+    ) -> Result<NodeId, EnrolmentError> {
         let founders = ["a:1", "b:1", "c:1"].map(String::from);
         let mut newcomer = Newcomer::new(empty(2), founders.to_vec());
         answers.iter().flatten().for_each(|answer| newcomer.hear(answer));
-        let answers = founders.into_iter().zip(answers.map(|it| it.ok_or_else(|| "down".into())));
+        let answers = founders.into_iter().zip(answers.map(|answer| answer.ok_or("down")));
         let decided = newcomer.decide(&answers.collect(), may_found, &mut fastrand::Rng::new());
         decided.map(|enrolment| enrolment.node)
     }
@@ -200,7 +245,7 @@ mod tests {
     fn founding_needs_all_founders_the_permit_and_a_founders_address() {
         let all = || [1, 2, 3].map(|process| Some(empty(process)));
         assert_eq!(decide(all(), true), Ok(node(2)));
-        let refusal = |answers, may_found| decide(answers, may_found).unwrap_err();
+        let refusal = |answers, may_found| decide(answers, may_found).unwrap_err().to_string();
         assert!(refusal(all(), false).contains("does not permit"));
         assert!(refusal([Some(empty(1)), Some(empty(2)), None], true).ends_with("found one; down"));
         assert!(refusal([1, 4, 3].map(|it| Some(empty(it))), true).contains("no address"));
@@ -218,7 +263,8 @@ mod tests {
         let joined = decide([Some(member), Some(empty(2)), Some(empty(3))], true).unwrap();
         assert!(JOINING_IDS.contains(&joined.number()));
         let joining = Introduction { node: Some(joined), ..empty(1) };
-        let refusal = decide([Some(joining), Some(empty(2)), Some(empty(3))], true).unwrap_err();
+        let refusal =
+            decide([Some(joining), Some(empty(2)), Some(empty(3))], true).unwrap_err().to_string();
         assert!(refusal.contains("founds none"), "{refusal}");
     }
 
@@ -231,9 +277,9 @@ mod tests {
             let answers = founders.clone().into_iter().zip([Ok(empty(1)), at_own]).collect();
             newcomer.decide(&answers, true, &mut fastrand::Rng::new()).ok().map(|it| it.node)
         };
-        assert_eq!(decide(&newcomer, Err("down".into())), None);
+        assert_eq!(decide(&newcomer, Err("down")), None);
         newcomer.hear_dialler(&empty(1));
-        assert_eq!(decide(&newcomer, Err("down".into())), Some(node(2)));
+        assert_eq!(decide(&newcomer, Err("down")), Some(node(2)));
         assert_eq!(decide(&newcomer, Ok(empty(3))), None);
     }
 }
