@@ -9,6 +9,8 @@ use quorate_replicator::{
 };
 use quorate_shard::state::Replicated;
 use quorate_shard::{Shards, ShardsBuilder};
+#[cfg(feature = "quic")]
+use quorate_transport_quic::Renewals;
 
 use crate::administrators::Administrators;
 use crate::cold::{self, Cooler};
@@ -292,146 +294,222 @@ impl NodeBuilder {
             None => preflight::check_names(&config, &drivers.registry(&config), &transports)?,
         }
 
-        #[cfg(feature = "quic")]
-        if transport.is_none() {
-            crate::open_files::tcp::lower_limits(&mut config)?;
-        }
-        // A damaged node opens and closes a transport to wait for its peers. A transport that the
-        // program has passed in could not be opened again.
-        #[cfg(feature = "hosted")]
-        if transport.is_none() {
-            Box::pin(crate::rejoin::set_aside_if_damaged(&config, &transports)).await?;
-        }
-        #[cfg(all(feature = "raft", feature = "quic"))]
-        let (forming, transport) = match (config.cluster.has_secret(), transport) {
-            (false, transport) => (None, transport),
-            (true, None) => {
-                let forming = crate::forming::Forming::open(&mut config).await?;
-                let transport = Arc::clone(&forming.transport);
-                (Some(forming), Some(transport))
-            }
-            (true, Some(_)) => {
-                let problem = "cannot be used with `NodeBuilder::transport`";
-                return Err(config.problem_with("cluster.secret_file", problem).into());
-            }
-        };
-        let node = NodeId::new(config.node.id);
-        let members = config.node.members();
-        #[cfg(feature = "quic")]
-        let renewals =
-            transport.is_none().then(|| crate::network::renewals(&config)).transpose()?;
-        let transport = match transport {
-            Some(transport) => Some(transport),
-            None => transports.open_configured(&config).await?,
-        };
-        let opened = async {
-            #[cfg(feature = "quic")]
-            let stage = crate::stage_task::Stored::read(&config)?;
-            if let Some(transport) = &transport {
-                reconcile_cluster(&mut config, transport)?;
-            }
-            let revocations = Revocations::load(&config, transport.as_ref(), shards)?;
-            // The registry copies `node.cluster`, which the previous step may have set.
-            let registry = registry.unwrap_or_else(|| drivers.registry(&config));
-            let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
-            let seed = u64::from_le_bytes(seed[..8].try_into().expect("the slice has 8 bytes"));
-            let mut env = Env::new(node, &config.node.data_dir, Arc::clone(&clock), seed);
-            env.durability = config.node.durability;
-            env.members = members;
-            env.transport = transport.clone();
-            // A node without peers serves no client until it has replayed its log.
-            #[cfg(feature = "quic")]
-            if let Some(shards) = shards.filter(|_| transport.is_some()).cloned() {
-                env.on_unapplied = Some(Arc::new(move |frame| shards.expect_policy_of(frame)));
-            }
-            let kind = &config.driver.kind;
-            let (table, location) = config.erased_table("driver", kind);
-            let opened = registry.open(kind, table, env, machine).await;
-            let backend = opened.map_err(|error| match (error, location) {
-                (RegistryError::Open(error), _) => NodeError::Open(error),
-                (RegistryError::Config { problem, .. }, Some(location)) => {
-                    config.problem_at(location.span(), problem.trim()).into()
-                }
-                (error, _) => config.problem_with("driver.kind", error.to_string()).into(),
-            })?;
-            if !config.node.data_dir.is_dir() {
-                // The driver keeps its data elsewhere, as on a simulated disk.
-                config.node.durability = Durability::Memory;
-            }
-            let members_may_lie = backend.status().members_may_lie();
-            #[cfg(feature = "quic")]
-            if let Some(network) = transport.as_ref().and_then(crate::network::transport)
-                && !members_may_lie
-            {
-                network.trust_peers();
-            }
-            #[cfg(all(feature = "raft", feature = "quic"))]
-            let of_secret = forming.as_ref().map(crate::forming::Forming::admin);
-            #[cfg(not(all(feature = "raft", feature = "quic")))]
-            let of_secret = None;
-            let can_grant = shards.is_some() && !members_may_lie;
-            let administrators = Administrators::new(&config.cluster.admin, of_secret, can_grant);
-            if let Some((shards, rules)) = shards.zip(administrators.rules.clone()) {
-                shards.set_default_rules(rules);
-            }
-            let tasks = Tasks::new(&backend, &reports);
-            // Only a node with a transport must store its revocations. Any other serves no client
-            // until it has replayed its log, which contains them.
-            if transport.is_some() {
-                tasks.spawn(revocations.keep_stored(&config, Arc::clone(&reports)));
-            }
-            #[cfg(feature = "quic")]
-            if let Some(network) = transport.as_ref().and_then(crate::network::transport) {
-                tasks.spawn(Arc::clone(&revocations).follow(network.identities()));
-                let network = Arc::downgrade(&network);
-                let report = reports.of(crate::problem_kind::ProblemKind::CertificateReloadFailed);
-                let reload = move || {
-                    network.upgrade().map_or(Ok(()), |it| crate::network::reload(&it, &report))
-                };
-                tasks.spawn(renewals.unwrap_or_default().follow("the node", reload));
-            }
-            #[cfg(feature = "quic")]
-            let life = {
-                let shards = shards.map(|shards| (shards, administrators.must_store));
-                StageTask::start(
-                    &config,
-                    stage,
-                    &backend,
-                    transport.as_ref(),
-                    shards,
-                    &reports,
-                    &tasks,
-                )
-            };
-            #[cfg(all(feature = "raft", feature = "quic"))]
-            let renewer =
-                forming.map(|it| it.start(&config, &backend, Arc::clone(&life), &reports, &tasks));
-            let backend = ready_or_close(backend, &*clock, config.node.open_within).await?;
-            #[cfg(feature = "quic")]
-            life.settle(config.node.open_within).await;
-            Ok(Opened {
-                backend,
-                transport: transport.clone(),
-                unstarted: Unstarted::watch(&config, &clock),
-                clock,
-                reports,
-                revocations,
-                tasks,
-                operators: config.node.operators.clone(),
-                administrators,
-                directory: dropped_nodes::Directory::of(&config),
-                #[cfg(feature = "quic")]
-                life,
-                #[cfg(all(feature = "raft", feature = "quic"))]
-                renewer,
-            })
-        };
-        let opened = opened.await;
+        let connected = connect(&mut config, &transports, transport).await?;
+        let transport = connected.transport.clone();
+        let parts = Parts { drivers, registry, clock, machine, shards, reports };
+        let opened = start(&mut config, connected, parts).await;
         if let Some(transport) = transport.filter(|_| opened.is_err()) {
             transport.close().await;
         }
         opened
     }
+}
+
+/// The open transport of a node, and what keeps its TLS certificate current.
+struct Connected {
+    transport: Option<Arc<dyn Transport>>,
+    /// `None` unless the node has opened the transport from TLS files.
+    #[cfg(feature = "quic")]
+    renewals: Option<Renewals>,
+    #[cfg(all(feature = "raft", feature = "quic"))]
+    forming: Option<crate::forming::Forming>,
+}
+
+/// What a node is made of, apart from its configuration and its transport.
+struct Parts<'a> {
+    drivers: Drivers,
+    /// Takes precedence over `drivers`.
+    registry: Option<Registry>,
+    clock: Arc<dyn Clock>,
+    machine: Box<dyn StateMachine>,
+    /// The state of `machine` or the guards of its database.
+    shards: Option<&'a Shards>,
+    reports: Arc<Reports>,
+}
+
+/// Opens the configured transport, unless the program has passed in its own `transport`.
+async fn connect(
+    config: &mut Config,
+    transports: &Transports,
+    transport: Option<Arc<dyn Transport>>,
+) -> Result<Connected, NodeError> {
+    #[cfg(feature = "quic")]
+    if transport.is_none() {
+        crate::open_files::tcp::lower_limits(config)?;
+    }
+    // A damaged node opens and closes a transport to wait for its peers. A transport that the
+    // program has passed in could not be opened again.
+    #[cfg(feature = "hosted")]
+    if transport.is_none() {
+        Box::pin(crate::rejoin::set_aside_if_damaged(config, transports)).await?;
+    }
+    #[cfg(all(feature = "raft", feature = "quic"))]
+    let (forming, transport) = match (config.cluster.has_secret(), transport) {
+        (false, transport) => (None, transport),
+        (true, None) => {
+            let forming = crate::forming::Forming::open(config).await?;
+            let transport = Arc::clone(&forming.transport);
+            (Some(forming), Some(transport))
+        }
+        (true, Some(_)) => {
+            let problem = "cannot be used with `NodeBuilder::transport`";
+            return Err(config.problem_with("cluster.secret_file", problem).into());
+        }
+    };
+    #[cfg(feature = "quic")]
+    let renewals = transport.is_none().then(|| crate::network::renewals(config)).transpose()?;
+    let transport = match transport {
+        Some(transport) => Some(transport),
+        None => transports.open_configured(config).await?,
+    };
+    Ok(Connected {
+        transport,
+        #[cfg(feature = "quic")]
+        renewals,
+        #[cfg(all(feature = "raft", feature = "quic"))]
+        forming,
+    })
+}
+
+/// Opens the driver, starts the tasks of the node, and waits until the node is ready. After a
+/// failure, the caller must close the transport.
+async fn start(
+    config: &mut Config,
+    connected: Connected,
+    parts: Parts<'_>,
+) -> Result<Opened, NodeError> {
+    let Parts { drivers, registry, clock, machine, shards, reports } = parts;
+    let transport = connected.transport;
+    #[cfg(feature = "quic")]
+    let stage = crate::stage_task::Stored::read(config)?;
+    if let Some(transport) = &transport {
+        reconcile_cluster(config, transport)?;
+    }
+    let revocations = Revocations::load(config, transport.as_ref(), shards)?;
+    // The registry copies `node.cluster`, which the previous step may have set.
+    let registry = registry.unwrap_or_else(|| drivers.registry(config));
+    let env = environment(config, &clock, transport.as_ref(), shards)?;
+    let backend = open_driver(config, &registry, env, machine).await?;
+    let members_may_lie = backend.status().members_may_lie();
+    #[cfg(feature = "quic")]
+    if let Some(network) = transport.as_ref().and_then(crate::network::transport)
+        && !members_may_lie
+    {
+        network.trust_peers();
+    }
+    #[cfg(all(feature = "raft", feature = "quic"))]
+    let of_secret = connected.forming.as_ref().map(crate::forming::Forming::admin);
+    #[cfg(not(all(feature = "raft", feature = "quic")))]
+    let of_secret = None;
+    let can_grant = shards.is_some() && !members_may_lie;
+    let administrators = Administrators::new(&config.cluster.admin, of_secret, can_grant);
+    if let Some((shards, rules)) = shards.zip(administrators.rules.clone()) {
+        shards.set_default_rules(rules);
+    }
+    let tasks = Tasks::new(&backend, &reports);
+    // Only a node with a transport must store its revocations. Any other serves no client
+    // until it has replayed its log, which contains them.
+    if transport.is_some() {
+        tasks.spawn(revocations.keep_stored(config, Arc::clone(&reports)));
+    }
+    #[cfg(feature = "quic")]
+    if let Some(network) = transport.as_ref().and_then(crate::network::transport) {
+        tasks.spawn(Arc::clone(&revocations).follow(network.identities()));
+        tasks.spawn(follow_renewals(connected.renewals.unwrap_or_default(), &network, &reports));
+    }
+    #[cfg(feature = "quic")]
+    let life = {
+        let shards = shards.map(|shards| (shards, administrators.must_store));
+        StageTask::start(config, stage, &backend, transport.as_ref(), shards, &reports, &tasks)
+    };
+    #[cfg(all(feature = "raft", feature = "quic"))]
+    let renewer = connected
+        .forming
+        .map(|forming| forming.start(config, &backend, Arc::clone(&life), &reports, &tasks));
+    let backend = ready_or_close(backend, &*clock, config.node.open_within).await?;
+    #[cfg(feature = "quic")]
+    life.settle(config.node.open_within).await;
+    Ok(Opened {
+        backend,
+        transport,
+        unstarted: Unstarted::watch(config, &clock),
+        clock,
+        reports,
+        revocations,
+        tasks,
+        operators: config.node.operators.clone(),
+        administrators,
+        directory: dropped_nodes::Directory::of(config),
+        #[cfg(feature = "quic")]
+        life,
+        #[cfg(all(feature = "raft", feature = "quic"))]
+        renewer,
+    })
+}
+
+/// Returns what the driver needs from its node.
+#[cfg_attr(
+    not(feature = "quic"),
+    allow(unused_variables, reason = "only a network has clients that wait for a policy")
+)]
+fn environment(
+    config: &Config,
+    clock: &Arc<dyn Clock>,
+    transport: Option<&Arc<dyn Transport>>,
+    shards: Option<&Shards>,
+) -> Result<Env, NodeError> {
+    let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
+    let seed = u64::from_le_bytes(seed[..8].try_into().expect("the slice has 8 bytes"));
+    let mut env =
+        Env::new(NodeId::new(config.node.id), &config.node.data_dir, Arc::clone(clock), seed);
+    env.durability = config.node.durability;
+    env.members = config.node.members();
+    env.transport = transport.cloned();
+    // A node without peers serves no client until it has replayed its log.
+    #[cfg(feature = "quic")]
+    if let Some(shards) = shards.filter(|_| transport.is_some()).cloned() {
+        env.on_unapplied = Some(Arc::new(move |frame| shards.expect_policy_of(frame)));
+    }
+    Ok(env)
+}
+
+/// Opens the configured driver. An error in its table names the place in the file.
+async fn open_driver(
+    config: &mut Config,
+    registry: &Registry,
+    env: Env,
+    machine: Box<dyn StateMachine>,
+) -> Result<Arc<dyn Backend>, NodeError> {
+    let kind = &config.driver.kind;
+    let (table, location) = config.erased_table("driver", kind);
+    let opened = registry.open(kind, table, env, machine).await;
+    let backend = opened.map_err(|error| match (error, location) {
+        (RegistryError::Open(error), _) => NodeError::Open(error),
+        (RegistryError::Config { problem, .. }, Some(location)) => {
+            config.problem_at(location.span(), problem.trim()).into()
+        }
+        (error, _) => config.problem_with("driver.kind", error.to_string()).into(),
+    })?;
+    if !config.node.data_dir.is_dir() {
+        // The driver keeps its data elsewhere, as on a simulated disk.
+        config.node.durability = Durability::Memory;
+    }
+    Ok(backend)
+}
+
+/// Returns the task that reloads the TLS files of the transport when they change.
+#[cfg(feature = "quic")]
+fn follow_renewals(
+    renewals: Renewals,
+    network: &Arc<crate::network::Network>,
+    reports: &Arc<Reports>,
+) -> impl Future<Output = ()> + use<> {
+    let network = Arc::downgrade(network);
+    let report = reports.of(crate::problem_kind::ProblemKind::CertificateReloadFailed);
+    let reload = move || {
+        network.upgrade().map_or(Ok(()), |network| crate::network::reload(&network, &report))
+    };
+    renewals.follow("the node", reload)
 }
 
 /// Checks `node.cluster` against the TLS certificate, or takes it from there if it is unset.
@@ -444,8 +522,9 @@ fn reconcile_cluster(config: &mut Config, transport: &Arc<dyn Transport>) -> Res
     if let Some(network) = crate::network::transport(transport) {
         let certified = network.status().subject.cluster();
         let configured = config.node.cluster_id();
-        crate::network::check_cluster(configured, certified)
-            .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem })?;
+        crate::network::check_cluster(configured, certified).map_err(|error| {
+            NodeError::Transport { kind: network.kind().into(), problem: error.to_string() }
+        })?;
         if configured.is_none() {
             config.node.cluster = certified.to_string();
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 #[cfg(feature = "quic")]
-pub use quorate_client::ClientError;
+pub use quorate_client::{ClientError, StatusError};
 pub use quorate_replicator::{
     AdminError, IdError, NameError, ProposeError, ReadError, Resource, SessionCloseError, WaitError,
 };

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use quorate_driver_raft::forming::{AddressBook, founder_ids};
 use quorate_replicator::{Backend, Bytes, Durability, NodeId, OpenError, Transport};
-use quorate_transport_quic::Introductions;
+use quorate_transport_quic::{IntroductionRefusal, Introductions};
 
 use member_sync::MemberSync;
 pub(crate) use renewer::Renewer;
@@ -116,8 +116,8 @@ impl Forming {
         struct Damaged;
 
         impl Introductions for Damaged {
-            fn answer(&self, _: &[u8]) -> Result<Bytes, String> {
-                Err("its data is damaged, and it waits for a quorum of the other nodes".into())
+            fn answer(&self, _: &[u8]) -> Result<Bytes, IntroductionRefusal> {
+                Err(IntroductionRefusal::Damaged)
             }
         }
 

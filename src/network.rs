@@ -21,6 +21,23 @@ use crate::{Config, ConfigError, TransportKind};
 /// A network transport over either protocol.
 pub(crate) type Network = NetworkTransport<dyn Protocol>;
 
+/// Why the settings or TLS files of a network transport do not fit the node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SettingsError {
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+    #[error(
+        "the TLS certificate belongs to cluster {certified}, but node.cluster is {configured}; use \
+         the certificate that was created with this configuration"
+    )]
+    OtherCluster { certified: ClusterId, configured: ClusterId },
+    #[error(
+        "no address for {}; add it to [transport.{table}.peers], as in `2 = \"host:7410\"`",
+        .nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+    )]
+    NoAddress { table: String, nodes: Vec<NodeId> },
+}
+
 /// Downcasts `transport` to a network transport.
 pub(crate) fn transport(transport: &Arc<dyn Transport>) -> Option<Arc<Network>> {
     let any: Arc<dyn Any + Send + Sync> = Arc::clone(transport) as _;
@@ -50,7 +67,7 @@ impl<P: Named> TransportKind for Over<P> {
         node: NodeId,
         members: Vec<NodeId>,
     ) -> Result<Arc<dyn Transport>, String> {
-        check_addresses(P::NAME, &config, node, &members)?;
+        check_addresses(P::NAME, &config, node, &members).map_err(|error| error.to_string())?;
         let peers = config.peers.values().cloned().collect();
         fit_listen_address(&mut config.listen, &peers).await;
         let transport = NetworkTransport::<P>::open(node, incarnation(), config);
@@ -141,25 +158,24 @@ pub(crate) fn check(
     cluster: Option<ClusterId>,
     node: NodeId,
     members: &[NodeId],
-) -> Result<(), String> {
+) -> Result<(), SettingsError> {
     check_addresses(table, config, node, members)?;
     // The checks are the same for both protocols.
-    QuicTransport::check(node, config).map_err(|error| error.to_string())?;
+    QuicTransport::check(node, config)?;
     let NetworkConfig { authority_file, certificate_file, key_file, .. } = config;
     let identity = Identity::load(authority_file, certificate_file, key_file);
-    check_cluster(cluster, identity.map_err(|error| error.to_string())?.cluster())
+    check_cluster(cluster, identity.map_err(NetworkError::Credential)?.cluster())
 }
 
 /// Checks `node.cluster`, if it is set, against the cluster of the TLS certificate.
 pub(crate) fn check_cluster(
     configured: Option<ClusterId>,
     certified: ClusterId,
-) -> Result<(), String> {
+) -> Result<(), SettingsError> {
     match configured {
-        Some(cluster) if cluster != certified => Err(format!(
-            "the TLS certificate belongs to cluster {certified}, but node.cluster is {cluster}; \
-             use the certificate that was created with this configuration"
-        )),
+        Some(configured) if configured != certified => {
+            Err(SettingsError::OtherCluster { certified, configured })
+        }
         _ => Ok(()),
     }
 }
@@ -170,19 +186,16 @@ fn check_addresses(
     config: &NetworkConfig,
     node: NodeId,
     members: &[NodeId],
-) -> Result<(), String> {
+) -> Result<(), SettingsError> {
     let unreachable: Vec<_> = members
         .iter()
         .filter(|member| **member != node && !config.peers.contains_key(member))
-        .map(ToString::to_string)
+        .copied()
         .collect();
     if unreachable.is_empty() {
         return Ok(());
     }
-    Err(format!(
-        "no address for {}; add it to [transport.{table}.peers], as in `2 = \"host:7410\"`",
-        unreachable.join(", ")
-    ))
+    Err(SettingsError::NoAddress { table: table.into(), nodes: unreachable })
 }
 
 /// Returns the number by which peers tell the processes of a node apart. Peers of 0.1.5 also

@@ -51,8 +51,9 @@ pub(crate) fn check_start(config: &Config) -> Result<(), NodeError> {
         kind @ ("quic" | "tcp") => {
             let (table, cluster) = (config.transport_table(), config.node.cluster_id());
             check_ports(config, network::settings(config)?.listen)?;
-            network::check(table, &network::settings(config)?, cluster, node, &members)
-                .map_err(|problem| NodeError::Transport { kind: kind.into(), problem })
+            network::check(table, &network::settings(config)?, cluster, node, &members).map_err(
+                |error| NodeError::Transport { kind: kind.into(), problem: error.to_string() },
+            )
         }
         _ => Ok(()),
     }

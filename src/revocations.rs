@@ -115,7 +115,7 @@ impl Revocations {
         async move {
             loop {
                 let text = known.borrow_and_update().iter().flat_map(|it| [it, "\n"]).collect();
-                let failure = file.write(text).await.err();
+                let failure = file.write(text).await.err().map(|error| error.to_string());
                 reports.set(ProblemKind::RevocationNotStored, failure.clone());
                 if failure.is_some() {
                     tokio::time::sleep(RETRY_INTERVAL).await;

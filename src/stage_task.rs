@@ -281,7 +281,8 @@ impl StageTask {
             let policy_version = self.policy_version();
             let text = self.stages.lock().text(stage, policy_version);
             if let Some(text) = text {
-                self.reports.set(ProblemKind::StageNotStored, file.write(&text).await.err());
+                let failure = file.write(&text).await.err().map(|error| error.to_string());
+                self.reports.set(ProblemKind::StageNotStored, failure);
             }
             let _ = timeout(INTERVALS[1], self.cycle.until(|now| *now != stage)).await;
         }

@@ -44,6 +44,14 @@ fn inventory(directory: &Path) -> io::Result<Inventory> {
     Ok(Inventory::new(Arc::new(disk), store))
 }
 
+/// A failed write of a [`StartFile`].
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write {}: {cause}", .path.display())]
+pub(crate) struct WriteError {
+    path: PathBuf,
+    cause: io::Error,
+}
+
 /// The writer of a file. A node in memory writes nothing.
 #[derive(Debug)]
 pub(crate) struct StartFile {
@@ -64,13 +72,13 @@ impl StartFile {
     }
 
     /// Replaces the text atomically and durably, if it differs.
-    pub(crate) async fn write(&mut self, text: String) -> Result<(), String> {
+    pub(crate) async fn write(&mut self, text: String) -> Result<(), WriteError> {
         let Some(directory) = self.directory.clone().filter(|_| self.text.as_ref() != Some(&text))
         else {
             return Ok(());
         };
         let (name, known) = (self.name, self.inventory.clone());
-        let failed = format!("cannot write {}", directory.join(name).display());
+        let path = directory.join(name);
         let write = move || {
             known
                 .map_or_else(|| inventory(&directory), Ok)?
@@ -79,7 +87,7 @@ impl StartFile {
         };
         self.text = None;
         let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other);
-        self.text = Some(written.flatten().map_err(|error| format!("{failed}: {error}"))?);
+        self.text = Some(written.flatten().map_err(|cause| WriteError { path, cause })?);
         Ok(())
     }
 }
@@ -113,7 +121,7 @@ impl BoundFile {
         Ok((store == Self::store(config)).then(|| text.into()))
     }
 
-    pub(crate) async fn write(&mut self, text: &str) -> Result<(), String> {
+    pub(crate) async fn write(&mut self, text: &str) -> Result<(), WriteError> {
         self.file.write(format!("{:032x} {text}\n", self.store)).await
     }
 }

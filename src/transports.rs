@@ -62,8 +62,21 @@ pub struct Transports {
 const NONE: &str = "none";
 
 type Opening = Pin<Box<dyn Future<Output = Result<Arc<dyn Transport>, String>> + Send>>;
-type Opener =
-    Arc<dyn for<'de> Fn(Table<'de>, OpenParams<'_>) -> Result<Opening, String> + Send + Sync>;
+type Opener = Arc<
+    dyn for<'de> Fn(Table<'de>, OpenParams<'_>) -> Result<Opening, erased_serde::Error>
+        + Send
+        + Sync,
+>;
+
+/// Why a name selects no transport.
+#[derive(Debug, thiserror::Error)]
+enum UnknownTransport {
+    /// `way_out` is the application's hint from [`Transports::without`].
+    #[error("unknown transport {name:?}; {way_out}")]
+    Omitted { name: String, way_out: String },
+    #[error("unknown transport {name:?}; available transports: {}", .available.join(", "))]
+    Unregistered { name: String, available: Vec<&'static str> },
+}
 
 /// The parameters for opening a transport.
 struct OpenParams<'a> {
@@ -91,9 +104,7 @@ impl Transports {
             let OpenParams { directory, node, members } = params;
             let mut config = match table {
                 None => T::Config::default(),
-                Some(mut table) => {
-                    erased_serde::deserialize(&mut *table).map_err(|error| error.to_string())?
-                }
+                Some(mut table) => erased_serde::deserialize(&mut *table)?,
             };
             if let Some(directory) = directory {
                 T::resolve(&mut config, directory);
@@ -128,24 +139,26 @@ impl Transports {
             if !self.absent.contains_key(name.as_str())
                 && let Err(problem) = self.check(&name)
             {
-                return Err(config.problem_at(location, problem));
+                return Err(config.problem_at(location, problem.to_string()));
             }
         }
         Ok(())
     }
 
     /// Checks that `name` is available. The error lists the alternatives or says how to enable it.
-    fn check(&self, name: &str) -> Result<(), String> {
+    fn check(&self, name: &str) -> Result<(), UnknownTransport> {
         if self.names().any(|known| known == name) {
             return Ok(());
         }
-        let way_out = match self.absent.get(name) {
-            Some(way_out) => way_out.clone(),
-            None => {
-                format!("available transports: {}", self.names().collect::<Vec<_>>().join(", "))
+        Err(match self.absent.get(name) {
+            Some(way_out) => {
+                UnknownTransport::Omitted { name: name.into(), way_out: way_out.clone() }
             }
-        };
-        Err(format!("unknown transport {name:?}; {way_out}"))
+            None => UnknownTransport::Unregistered {
+                name: name.into(),
+                available: self.names().collect(),
+            },
+        })
     }
 
     /// Opens the transport that `config` selects, if any.
@@ -165,9 +178,9 @@ impl Transports {
         let (table, location) = config.erased_table("transport", config.transport_table());
         let (node, members) = (NodeId::new(config.node.id), config.node.members());
         let opening = opener(table, OpenParams { directory: config.directory(), node, members });
-        opening.map(Some).map_err(|problem| match location {
-            Some(location) => config.problem_at(location.span(), problem.trim()),
-            None => config.problem_with("transport.kind", problem),
+        opening.map(Some).map_err(|error| match location {
+            Some(location) => config.problem_at(location.span(), error.to_string().trim()),
+            None => config.problem_with("transport.kind", error.to_string()),
         })
     }
 }

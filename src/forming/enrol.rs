@@ -10,10 +10,10 @@ use quorate_host::DamagedNode;
 use quorate_replicator::support::Backoff;
 use quorate_replicator::{Bytes, NodeId};
 use quorate_storage::RealDisk;
-use quorate_transport_quic::Introductions;
+use quorate_transport_quic::{IntroductionRefusal, Introductions};
 use tokio::time::{Instant, sleep};
 
-use super::settings::{Settings, introduce, is_from_future};
+use super::settings::{Settings, decode_received, introduce, is_from_future};
 use crate::{Config, NodeError};
 
 /// The pauses between two rounds of introductions.
@@ -98,7 +98,7 @@ async fn attempt(
                     .into()
             }
             Ok(enrolment) => break Ok(Some(enrolment)),
-            Err(reason) => reason,
+            Err(error) => error.to_string(),
         };
         if !within.is_zero() && began.elapsed() >= within {
             break Err(NodeError::NotReady { within, reason, applied: 0, committed: 0 });
@@ -139,9 +139,8 @@ impl Listener {
 }
 
 impl Introductions for Listener {
-    fn answer(&self, message: &[u8]) -> Result<Bytes, String> {
-        self.newcomer()
-            .hear_dialler(&Introduction::decode(message).map_err(|error| error.to_string())?);
+    fn answer(&self, message: &[u8]) -> Result<Bytes, IntroductionRefusal> {
+        self.newcomer().hear_dialler(&decode_received(message)?);
         Ok(self.own.clone())
     }
 }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
 use quorate_replicator::{Backend, Bytes, GroupStatus, NodeId, PeerState};
-use quorate_transport_quic::{Introductions, PeerStatus};
+use quorate_transport_quic::{IntroductionRefusal, Introductions, PeerStatus};
 use tokio::time::{Instant, sleep};
 
 use super::problems::{self, FormingProblems, GRACE_PERIOD};
-use super::settings::{Answers, Settings, introduce};
+use super::settings::{Answers, Settings, decode_received, introduce};
 use crate::network::Network;
 use crate::problem_kind::ProblemKind;
 use crate::problems::Reports;
@@ -130,7 +130,9 @@ impl MemberSync {
             let observed = self.observe()?;
             let own = self.introduction(&observed);
             let mut trouble = match own.founding {
-                Some(id) => founding.write(&id.to_string()).await.err(),
+                Some(id) => {
+                    founding.write(&id.to_string()).await.err().map(|error| error.to_string())
+                }
                 None => None,
             };
             let is_settled = self.is_settled(&observed);
@@ -148,7 +150,7 @@ impl MemberSync {
             let note =
                 self.state.lock().healer.notes().next().map(|(it, note)| format!("{it}: {note}"));
             let text = self.state.lock().book.to_string();
-            let failure = addresses.write(text).await.err();
+            let failure = addresses.write(text).await.err().map(|error| error.to_string());
             troubles.set(ProblemKind::JoinFailing, note.or(failure).or(trouble));
             troubles.reports.set(ProblemKind::ClusterSplit, self.split());
             sleep(TICK).await;
@@ -380,9 +382,9 @@ impl MemberSync {
 }
 
 impl Introductions for MemberSync {
-    fn answer(&self, message: &[u8]) -> Result<Bytes, String> {
-        let theirs = Introduction::decode(message).map_err(|error| error.to_string())?;
-        let observed = self.observe().ok_or("the node is shutting down")?;
+    fn answer(&self, message: &[u8]) -> Result<Bytes, IntroductionRefusal> {
+        let theirs = decode_received(message)?;
+        let observed = self.observe().ok_or(IntroductionRefusal::ShuttingDown)?;
         self.hear(&theirs, &observed);
         let mut own = self.introduction(&observed);
         let mut state = self.state.lock();

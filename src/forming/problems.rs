@@ -36,7 +36,7 @@ pub(super) fn of_join(own: &Introduction, answers: &Answers) -> Option<String> {
     let note = answers.values().flatten().map(|it| &it.note).find(|note| !note.is_empty());
     let is_alone = own.is_waiting && answers.values().flatten().all(|it| it.members.is_empty());
     let error = answers.values().find_map(|it| it.as_ref().err()).filter(|_| is_alone);
-    note.or(error).cloned()
+    note.cloned().or_else(|| error.map(ToString::to_string))
 }
 
 /// Returns whether a new node or client would find this node's cluster at one of `addresses`.

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use quorate_transport_quic::{ClusterSecret, Secret};
+use quorate_transport_quic::{ClusterSecret, NetworkError, Secret};
 
 use super::settings::{Settings, VALIDITY_DAYS, identity, is_from_future, read_secret};
 use crate::config::ClusterConfig;
@@ -50,7 +50,7 @@ impl Renewer {
     }
 
     /// Renews the certificate if that is due, and reports a failure as a problem.
-    pub(crate) fn check(&self, now: SystemTime) -> Result<(), String> {
+    pub(crate) fn check(&self, now: SystemTime) -> Result<(), NetworkError> {
         let checked = self.renew(now);
         let message =
             checked.as_ref().err().map(|it| format!("cannot renew the TLS certificate: {it}"));
@@ -58,9 +58,9 @@ impl Renewer {
         checked
     }
 
-    fn renew(&self, now: SystemTime) -> Result<(), String> {
+    fn renew(&self, now: SystemTime) -> Result<(), NetworkError> {
         let Some(network) = self.network.upgrade() else { return Ok(()) };
-        let text = read_secret(&self.cluster).map_err(|error| error.to_string())?;
+        let text = read_secret(&self.cluster)?;
         let address = network.addresses().remove(&network.node());
         let not_after = network.identities().borrow().not_after();
         let mut issued = self.issued.lock();
@@ -73,8 +73,7 @@ impl Renewer {
         }
         let identity = ClusterSecret::parse(&text)
             .and_then(|secret| identity(&secret, network.node(), &self.hosts, address.as_ref()));
-        let identity = identity.map_err(|error| error.to_string())?;
-        network.reload_identity(identity).map_err(|error| error.to_string())?;
+        network.reload_identity(identity?)?;
         tracing::info!(node = %network.node(), "has a new TLS certificate");
         *issued = (text, address);
         Ok(())

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
+use quorate_driver_api::codec::Malformed;
 use quorate_driver_raft::forming::{Introduction, RequestedRole};
 use quorate_replicator::support::host_port;
 use quorate_replicator::{NodeId, Transport};
 use quorate_transport_quic::tcp::TcpTransport;
 use quorate_transport_quic::{
-    ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, QuicTransport, Secret,
-    Validity,
+    ClusterSecret, CredentialError, Identity, IntroductionError, IntroductionRefusal,
+    NetworkConfig, NetworkError, QuicTransport, Secret, Validity,
 };
 
 use crate::administrators::Administrators;
@@ -27,7 +28,16 @@ pub(super) const VALIDITY_DAYS: u32 = 90;
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The answer or the error of each address that a node has dialled.
-pub(super) type Answers = BTreeMap<String, Result<Introduction, String>>;
+pub(super) type Answers = BTreeMap<String, Result<Introduction, AnswerError>>;
+
+/// Why an address has given no introduction.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AnswerError {
+    #[error(transparent)]
+    Unanswered(#[from] IntroductionError),
+    #[error("{address}: {cause}")]
+    Malformed { address: String, cause: Malformed },
+}
 
 #[derive(Debug)]
 pub(crate) struct Settings {
@@ -49,7 +59,8 @@ impl Settings {
         let failed = |problem| NodeError::Transport { kind: kind.clone(), problem };
         let secret = read_secret(&cluster).and_then(|text| ClusterSecret::parse(&text));
         let secret = secret.map_err(|error| failed(error.to_string()))?;
-        network::check_cluster(config.node.cluster_id(), secret.cluster()).map_err(failed)?;
+        network::check_cluster(config.node.cluster_id(), secret.cluster())
+            .map_err(|error| failed(error.to_string()))?;
         if !Administrators::are_valid(secret.admin()) {
             return Err(failed(format!("`admin:` in the secret {}", Administrators::FORM)));
         }
@@ -167,6 +178,12 @@ pub(super) fn is_from_future(not_after: SystemTime, now: SystemTime) -> bool {
     not_after > now + Duration::from_secs(u64::from(VALIDITY_DAYS) * 24 * 60 * 60 + 60)
 }
 
+/// Decodes the introduction of a process that has dialled this node.
+pub(super) fn decode_received(message: &[u8]) -> Result<Introduction, IntroductionRefusal> {
+    Introduction::decode(message)
+        .map_err(|Malformed(problem)| IntroductionRefusal::Malformed { problem })
+}
+
 /// Sends `own` to all `addresses` at once.
 pub(super) async fn introduce(
     network: &Network,
@@ -176,9 +193,10 @@ pub(super) async fn introduce(
     let message = &own.encode();
     let ask = |address: String| async move {
         let answer = network.introduce(&address, message, INTRODUCTION_TIMEOUT).await;
-        let decode =
-            |it: &[u8]| Introduction::decode(it).map_err(|error| format!("{address}: {error}"));
-        let answer = answer.and_then(|answer| decode(&answer));
+        let malformed = |cause| AnswerError::Malformed { address: address.clone(), cause };
+        let answer = answer
+            .map_err(AnswerError::Unanswered)
+            .and_then(|answer| Introduction::decode(&answer).map_err(malformed));
         (address, answer)
     };
     join_all(addresses.into_iter().map(ask)).await.into_iter().collect()

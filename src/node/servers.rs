@@ -43,8 +43,10 @@ impl<S: ?Sized> Node<S> {
         #[cfg(feature = "raft")]
         if let Some(renewer) = &self.shared.renewer {
             let checked = renewer.check(std::time::SystemTime::now());
-            return checked
-                .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem });
+            return checked.map_err(|error| NodeError::Transport {
+                kind: network.kind().into(),
+                problem: error.to_string(),
+            });
         }
         let report = |message| self.report_problem(ProblemKind::CertificateReloadFailed, message);
         crate::network::reload(&network, report).map_err(|error| NodeError::Transport {
