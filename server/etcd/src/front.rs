@@ -109,7 +109,9 @@ impl Front {
     ) -> Result<Reply, Status> {
         // No web page can make a browser send gRPC, whose clients put other things in the host.
         if encoding == Encoding::Json {
-            client.check_origin(&request).map_err(Status::permission_denied)?;
+            client
+                .check_origin(&request)
+                .map_err(|error| Status::permission_denied(error.to_string()))?;
         }
         let (head, body) = request.into_parts();
         let is_gzip = match head.headers.get("grpc-encoding").map(|name| name.as_bytes()) {

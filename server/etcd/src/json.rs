@@ -13,12 +13,34 @@ pub(crate) type Names = &'static [&'static str];
 /// For a field that is no enumeration.
 pub(crate) const NO_NAMES: Names = &[];
 
+/// What a JSON value should have been. The error never quotes the input.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JsonError {
+    #[error("expected an object")]
+    NotObject,
+    #[error("expected a list")]
+    NotList,
+    #[error("expected an integer")]
+    NotInteger,
+    #[error("expected all digits of the integer")]
+    Rounded,
+    #[error("expected one of {}", .names.join(", "))]
+    NotOneOf { names: Names },
+    #[error("expected true or false")]
+    NotBool,
+    #[error("expected a string")]
+    NotString,
+    #[error("expected base64")]
+    NotBase64,
+    #[error("{name}: {cause}")]
+    InField { name: &'static str, cause: Box<Self> },
+}
+
 /// A message, or the type of a field.
 pub(crate) trait Json: Default + PartialEq {
     fn write(&self, names: Names, out: &mut String);
 
-    /// The error says what was expected, and never quotes the input.
-    fn read(value: Value, names: Names) -> Result<Self, String>;
+    fn read(value: Value, names: Names) -> Result<Self, JsonError>;
 }
 
 pub(crate) struct ObjectWriter<'a>(&'a mut String);
@@ -47,13 +69,17 @@ impl<'a> ObjectWriter<'a> {
 pub(crate) struct ObjectReader(Map<String, Value>);
 
 impl ObjectReader {
-    pub(crate) fn new(value: Value) -> Result<Self, String> {
-        let Value::Object(fields) = value else { return Err("expected an object".into()) };
+    pub(crate) fn new(value: Value) -> Result<Self, JsonError> {
+        let Value::Object(fields) = value else { return Err(JsonError::NotObject) };
         Ok(Self(fields))
     }
 
     /// Takes a field under its name, or under that name in camel case.
-    pub(crate) fn field<T: Json>(&mut self, name: &str, names: Names) -> Result<T, String> {
+    pub(crate) fn field<T: Json>(
+        &mut self,
+        name: &'static str,
+        names: Names,
+    ) -> Result<T, JsonError> {
         let camel_case = || {
             let mut words = name.split('_');
             let first = words.next().unwrap_or_default().to_owned();
@@ -61,16 +87,17 @@ impl ObjectReader {
         };
         match self.0.remove(name).or_else(|| self.0.remove(&camel_case())) {
             None | Some(Value::Null) => Ok(T::default()),
-            Some(value) => T::read(value, names).map_err(|problem| format!("{name}: {problem}")),
+            Some(value) => T::read(value, names)
+                .map_err(|cause| JsonError::InField { name, cause: Box::new(cause) }),
         }
     }
 }
 
 /// Returns a number without an exponent, and without a fraction of zero.
-fn digits(number: &Number) -> Result<String, &'static str> {
+fn digits(number: &Number) -> Result<String, JsonError> {
     match number.as_f64().filter(|_| number.is_f64()) {
         // Lua rounds numbers to 14 digits, so this may not be the revision that the client means.
-        Some(float) if float.abs() >= 1e14 => Err("expected all digits of the integer"),
+        Some(float) if float.abs() >= 1e14 => Err(JsonError::Rounded),
         Some(float) => Ok(float.to_string()),
         None => Ok(number.to_string()),
     }
@@ -84,13 +111,13 @@ macro_rules! integers {
                 write!(out, $format, self).expect("a string takes any text");
             }
 
-            fn read(value: Value, _: Names) -> Result<Self, String> {
+            fn read(value: Value, _: Names) -> Result<Self, JsonError> {
                 let number = match value {
                     Value::String(text) => text.parse().ok(),
                     Value::Number(number) => digits(&number)?.parse().ok(),
                     _ => None,
                 };
-                number.ok_or_else(|| "expected an integer".into())
+                number.ok_or(JsonError::NotInteger)
             }
         }
     )*};
@@ -107,10 +134,10 @@ impl Json for i32 {
         }
     }
 
-    fn read(value: Value, names: Names) -> Result<Self, String> {
+    fn read(value: Value, names: Names) -> Result<Self, JsonError> {
         let named = (0..).zip(names).find(|(_, name)| value == **name).map(|(number, _)| number);
         let number = named.or_else(|| value.as_i64()?.try_into().ok());
-        number.ok_or_else(|| format!("expected one of {}", names.join(", ")))
+        number.ok_or(JsonError::NotOneOf { names })
     }
 }
 
@@ -119,8 +146,8 @@ impl Json for bool {
         out.push_str(if *self { "true" } else { "false" });
     }
 
-    fn read(value: Value, _: Names) -> Result<Self, String> {
-        value.as_bool().ok_or_else(|| "expected true or false".into())
+    fn read(value: Value, _: Names) -> Result<Self, JsonError> {
+        value.as_bool().ok_or(JsonError::NotBool)
     }
 }
 
@@ -129,8 +156,8 @@ impl Json for String {
         out.push_str(&Value::from(self.as_str()).to_string());
     }
 
-    fn read(value: Value, _: Names) -> Result<Self, String> {
-        value.as_str().map(Self::from).ok_or_else(|| "expected a string".into())
+    fn read(value: Value, _: Names) -> Result<Self, JsonError> {
+        value.as_str().map(Self::from).ok_or(JsonError::NotString)
     }
 }
 
@@ -141,11 +168,11 @@ impl Json for Bytes {
         out.push('"');
     }
 
-    fn read(value: Value, _: Names) -> Result<Self, String> {
+    fn read(value: Value, _: Names) -> Result<Self, JsonError> {
         let text = value.as_str().map(|text| text.trim_end_matches('='));
         let decode = |text| STANDARD_NO_PAD.decode(text).or_else(|_| URL_SAFE_NO_PAD.decode(text));
         let bytes = text.and_then(|text| decode(text).ok());
-        bytes.map(Self::from).ok_or_else(|| "expected base64".into())
+        bytes.map(Self::from).ok_or(JsonError::NotBase64)
     }
 }
 
@@ -154,7 +181,7 @@ impl<T: Json> Json for Option<T> {
         self.iter().for_each(|message| message.write(names, out));
     }
 
-    fn read(value: Value, names: Names) -> Result<Self, String> {
+    fn read(value: Value, names: Names) -> Result<Self, JsonError> {
         T::read(value, names).map(Some)
     }
 }
@@ -169,8 +196,8 @@ impl<T: Json> Json for Vec<T> {
         out.push(']');
     }
 
-    fn read(value: Value, names: Names) -> Result<Self, String> {
-        let Value::Array(items) = value else { return Err("expected a list".into()) };
+    fn read(value: Value, names: Names) -> Result<Self, JsonError> {
+        let Value::Array(items) = value else { return Err(JsonError::NotList) };
         items.into_iter().map(|item| T::read(item, names)).collect()
     }
 }

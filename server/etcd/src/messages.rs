@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use quorate_services::etcd::protocol;
 
-use crate::json::{Json, NO_NAMES, Names, ObjectReader, ObjectWriter};
+use crate::json::{Json, JsonError, NO_NAMES, Names, ObjectReader, ObjectWriter};
 use crate::schema::messages;
 
 const SORT_ORDERS: Names = &["NONE", "ASCEND", "DESCEND"];

@@ -54,7 +54,7 @@ macro_rules! messages {
                 object.end();
             }
 
-            fn read(value: serde_json::Value, _: Names) -> Result<Self, String> {
+            fn read(value: serde_json::Value, _: Names) -> Result<Self, JsonError> {
                 let mut object = ObjectReader::new(value)?;
                 Ok(Self {
                     $($field: object

@@ -46,8 +46,8 @@ pub use axum;
 pub use prometheus_client;
 #[cfg(feature = "server")]
 pub use server::{
-    Connection, Guard, Listener, Mount, Port, Principal, Server, ServerError, ValidToken,
-    check_tokens, collector, metrics_text,
+    Connection, Guard, Listener, Mount, OriginError, Port, Principal, Server, ServerError,
+    ValidToken, check_tokens, collector, metrics_text,
 };
 
 /// Makes the Rust example of the manual a doctest.

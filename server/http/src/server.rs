@@ -35,6 +35,7 @@ pub use guard::Guard;
 pub use listener::{Listener, Server};
 pub use metrics::{collector, metrics_text};
 pub use mount::Mount;
+pub use origin::OriginError;
 pub use port::{Connection, Port};
 pub use server_error::ServerError;
 pub use tokens::check_tokens;

@@ -1,9 +1,10 @@
 //! Parses the location of a store.
 
+use std::io;
 use std::path::PathBuf;
 
 use percent_encoding::percent_decode_str;
-use quorate_replicator::support::new_path;
+use quorate_replicator::support::new_path::{self, UnusualPath};
 
 const FORMS: &str = "use a path, file:///PATH or s3://BUCKET/PREFIX";
 
@@ -16,31 +17,44 @@ pub(crate) enum Location<'a> {
     S3(&'a str),
 }
 
+/// Why a text is no location.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LocationError {
+    #[error("the location {0}; {FORMS}")]
+    UnusualPath(UnusualPath),
+    #[error("invalid file URL; expected file:///PATH in UTF-8")]
+    FileUrl,
+    #[error("unsupported location `{scheme}://…`; {FORMS}")]
+    Scheme { scheme: String },
+    #[error("invalid directory {path:?}: {cause}")]
+    Directory { path: String, cause: io::Error },
+}
+
 impl<'a> Location<'a> {
     /// Errors name only the scheme, because the rest of a URL may contain a password.
-    pub(crate) fn parse(text: &'a str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &'a str) -> Result<Self, LocationError> {
         match text.split_once("://") {
             None => match new_path::check(text.as_ref()) {
                 Ok(()) => Self::directory(text),
-                Err(unusual) => Err(format!("the location {unusual}; {FORMS}")),
+                Err(unusual) => Err(LocationError::UnusualPath(unusual)),
             },
             Some(("file", rest)) => {
                 let path = rest.strip_prefix("localhost").unwrap_or(rest);
                 match percent_decode_str(path).decode_utf8() {
                     Ok(decoded) if path.starts_with('/') => Self::directory(&decoded),
-                    _ => Err("invalid file URL; expected file:///PATH in UTF-8".into()),
+                    _ => Err(LocationError::FileUrl),
                 }
             }
             Some(("s3", path)) => Ok(Self::S3(path.trim_end_matches('/'))),
-            Some((scheme, _)) => Err(format!("unsupported location `{scheme}://…`; {FORMS}")),
+            Some((scheme, _)) => Err(LocationError::Scheme { scheme: scheme.into() }),
         }
     }
 
-    fn directory(path: &str) -> Result<Self, String> {
+    fn directory(path: &str) -> Result<Self, LocationError> {
         let absolute = std::path::absolute(path);
         absolute
             .map(Self::Directory)
-            .map_err(|error| format!("invalid directory {path:?}: {error}"))
+            .map_err(|cause| LocationError::Directory { path: path.into(), cause })
     }
 }
 
@@ -57,7 +71,7 @@ mod tests {
             ("/a%20b", "/a%20b"),
             ("/a/10:30/s3//b", "/a/10:30/s3/b"),
         ] {
-            assert_eq!(Location::parse(text), Ok(Location::Directory(path.into())));
+            assert_eq!(Location::parse(text).unwrap(), Location::Directory(path.into()));
         }
         for text in ["file://host/a", "file://localhostile/a", "file:///%ff"] {
             assert!(Location::parse(text).is_err(), "{text}");

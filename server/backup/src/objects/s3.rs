@@ -2,6 +2,7 @@
 
 mod keys;
 mod outage;
+mod settings_error;
 
 use std::error::Error as StdError;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use url::Url;
 
 use self::keys::{KeySource, Keys};
 use self::outage::{Availability, OUTAGE_MAX, Outcome};
+use self::settings_error::SettingsError;
 use crate::objects::error::Failure;
 use crate::objects::name;
 use crate::objects::object::Object;
@@ -55,7 +57,7 @@ struct Connector {
 
 impl Connector {
     /// Returns the current keys, and their client. This blocks.
-    fn client(&self) -> Result<(Keys, AmazonS3), String> {
+    fn client(&self) -> Result<(Keys, AmazonS3), SettingsError> {
         let keys = self.keys.read()?;
         if let Some(built) = self.built.lock().clone().filter(|(used, _)| *used == keys) {
             return Ok(built);
@@ -65,12 +67,8 @@ impl Connector {
         if let Some(token) = &keys.token {
             builder = builder.with_token(token);
         }
-        let client = builder.build().map_err(|error| {
-            format!(
-                "the S3 client cannot start: {}; install the system's CA certificates, or set \
-                 SSL_CERT_FILE",
-                summarize(&innermost(&error), &keys)
-            )
+        let client = builder.build().map_err(|error| SettingsError::Client {
+            summary: summarize(&innermost(&error), &keys),
         })?;
         *self.built.lock() = Some((keys.clone(), client.clone()));
         Ok((keys, client))
@@ -82,29 +80,23 @@ impl Bucket {
     pub(crate) fn open(
         path: &str,
         variable: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SettingsError> {
         // The message does not repeat the URL, which may contain a password.
         if !name::is_valid(path) {
-            return Err("invalid S3 location; use s3://BUCKET/PREFIX with letters, digits, `.`, \
-                        `_` and `-`, and pass credentials in the environment"
-                .into());
+            return Err(SettingsError::Location);
         }
         let (bucket, prefix) = match path.split_once('/') {
             Some((bucket, prefix)) => (bucket, format!("{prefix}/")),
             None => (path, String::new()),
         };
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
-        let keys = KeySource::find(&variable)?.ok_or_else(|| {
-            format!(
-                "no credentials for s3://{path}; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
-                 or AWS_SHARED_CREDENTIALS_FILE"
-            )
-        })?;
+        let keys = KeySource::find(&variable)?
+            .ok_or_else(|| SettingsError::NoKeys { path: path.into() })?;
         let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
         // The client panics on a value that does not fit into a host name.
         let is_label = |text: &str| text.chars().all(|it| it.is_ascii_alphanumeric() || it == '-');
         if let Some(region) = region.as_ref().filter(|region| !is_label(region)) {
-            return Err(format!("invalid AWS_REGION {region:?}; expected a name like eu-west-1"));
+            return Err(SettingsError::Region { region: region.clone() });
         }
         let allow_http = variable("AWS_ALLOW_HTTP").is_some_and(|value| value == "true");
         let mut options = ClientOptions::new()
@@ -221,8 +213,8 @@ impl Bucket {
         loop {
             let connector = Arc::clone(&self.connector);
             let client = tokio::task::spawn_blocking(move || connector.client()).await;
-            let client = client.unwrap_or_else(|error| Err(error.to_string()));
-            let (keys, client) = client.map_err(Failure::Other)?;
+            let client = client.map_err(|error| Failure::Other(error.to_string()))?;
+            let (keys, client) = client.map_err(|error| Failure::Other(error.to_string()))?;
             let sent = send(client).await;
             let outcome = sent.as_ref().err().map_or(Outcome::Final, outcome);
             let (was_down, repeats) = {
@@ -270,15 +262,13 @@ fn outcome(error: &Error) -> Outcome {
 }
 
 /// Returns the endpoint in a form that the client can parse. It panics on any other.
-fn endpoint(text: &str, allow_http: bool) -> Result<Url, String> {
+fn endpoint(text: &str, allow_http: bool) -> Result<Url, SettingsError> {
     let is_plain =
         text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:/[]".contains(&byte));
     match Url::parse(text).ok().filter(|_| is_plain) {
         Some(url) if url.scheme() == "https" || (url.scheme() == "http" && allow_http) => Ok(url),
-        Some(url) if url.scheme() == "http" => Err(format!(
-            "the S3 endpoint {url} is not encrypted; use https, or set AWS_ALLOW_HTTP=true"
-        )),
-        _ => Err("invalid AWS_ENDPOINT_URL; expected https://HOST:PORT without credentials".into()),
+        Some(url) if url.scheme() == "http" => Err(SettingsError::Unencrypted { url }),
+        _ => Err(SettingsError::Endpoint),
     }
 }
 
@@ -308,7 +298,7 @@ mod tests {
         let variable = |name: &str| {
             variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
         };
-        Bucket::open(path, &variable).err().expect("the settings are refused")
+        Bucket::open(path, &variable).err().expect("the settings are refused").to_string()
     }
 
     #[test]

@@ -46,17 +46,20 @@ impl Store {
     ///
     /// The location is invalid, or credentials are missing.
     pub fn open(location: &str) -> Result<Self, StoreError> {
-        let backend = Location::parse(location).and_then(|parsed| match parsed {
-            Location::Directory(path) => Ok(Backend::Directory(path.into())),
+        let invalid =
+            |problem: &dyn fmt::Display| StoreError::Location { problem: problem.to_string() };
+        let backend = match Location::parse(location).map_err(|error| invalid(&error))? {
+            Location::Directory(path) => Backend::Directory(path.into()),
             #[cfg(feature = "s3")]
-            Location::S3(path) => Bucket::open(path, &|name| std::env::var(name).ok())
-                .map(|bucket| Backend::S3(Arc::new(bucket))),
+            Location::S3(path) => {
+                let bucket = Bucket::open(path, &|name| std::env::var(name).ok());
+                Backend::S3(Arc::new(bucket.map_err(|error| invalid(&error))?))
+            }
             #[cfg(not(feature = "s3"))]
             Location::S3(_path) => {
-                Err("this build has no S3 client; enable the feature `s3`".into())
+                return Err(invalid(&"this build has no S3 client; enable the feature `s3`"));
             }
-        });
-        let backend = backend.map_err(|problem| StoreError::Location { problem })?;
+        };
         Ok(Self { location: location.into(), backend })
     }
 

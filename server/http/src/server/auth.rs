@@ -50,13 +50,18 @@ impl fmt::Display for Principal {
     }
 }
 
+/// A name that no rule could have. The error omits the name, which may be a misplaced token.
+#[derive(Debug, thiserror::Error)]
+#[error("a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @")]
+pub(crate) struct InvalidName;
+
 /// Checks that a rule could name this principal.
-pub(crate) fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_name(name: &str) -> Result<(), InvalidName> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain) {
         return Ok(());
     }
-    Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @"))
+    Err(InvalidName)
 }
 
 /// Returns the token of an `Authorization` header.

@@ -215,8 +215,11 @@ async fn open(stream: TcpStream, acceptor: &Acceptor) -> io::Result<(Box<dyn Soc
     let socket = tls.accept(socket).await.inspect_err(|it| refusal(it).iter().for_each(refuse))?;
     let handshake = match socket.get_ref().1.peer_certificates() {
         Some(chain @ [_, ..]) => {
-            let (subject, _) =
-                acceptor.credentials.trust(chain).inspect_err(refuse).map_err(io::Error::other)?;
+            let (subject, _) = acceptor
+                .credentials
+                .trust(chain)
+                .inspect_err(|error| refuse(&error.to_string()))
+                .map_err(io::Error::other)?;
             if subject.is_none()
                 && let Ok(CertificateInfo { common_name, .. }) =
                     CertificateInfo::from_der(&chain[0])

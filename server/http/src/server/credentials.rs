@@ -10,9 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate::config::{EtcdConfig, HttpConfig};
 use quorate::status::ProblemKind;
-use quorate::tls::{CertificateInfo, Identity, Subject};
+use quorate::tls::{CertificateInfo, CredentialError, Identity, Subject};
 use quorate::{ClientConfig, Config, HttpTls, NetworkConfig, NodeError, builtin};
-use quorate_transport_quic::{ForeignAuthorities, Renewals};
+use quorate_transport_quic::{ForeignAuthorities, Renewals, TrustError};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -21,6 +21,17 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use crate::server::ServerError;
 use crate::server::served::AnyNode;
 use crate::server::tokens::Tokens;
+
+/// Why the server does not trust the TLS certificate of a client.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CertificateError {
+    #[error(transparent)]
+    Unreadable(#[from] CredentialError),
+    #[error("the certificate is revoked")]
+    Revoked,
+    #[error(transparent)]
+    Untrusted(#[from] TrustError),
+}
 
 /// The parts load separately: an expired certificate must not keep a token from being revoked.
 #[derive(Clone, Copy)]
@@ -276,17 +287,19 @@ impl Credentials {
     pub(crate) fn trust(
         &self,
         chain: &[CertificateDer<'_>],
-    ) -> Result<(Option<Subject>, Duration), String> {
+    ) -> Result<(Option<Subject>, Duration), CertificateError> {
         let tls = self.tls.borrow();
         let (_, own) = tls.as_ref().expect("only a server with TLS gets certificates");
         // The handshake may have missed a revocation, for example if a file could not be read.
         let own = self.with_revocations(own);
-        let info = CertificateInfo::from_der(&chain[0]).map_err(|it| it.to_string())?;
+        let info = CertificateInfo::from_der(&chain[0])?;
         match own.trusts_for(&chain[0]) {
-            _ if info.is_revoked(own.revoked()) => Err("the certificate is revoked".into()),
+            _ if info.is_revoked(own.revoked()) => Err(CertificateError::Revoked),
             Ok(left) => Ok((info.subject, left)),
             Err(reason) => {
-                self.foreign.borrow().as_ref().and_then(|it| it.check(chain, &own)).ok_or(reason)?
+                let foreign = self.foreign.borrow();
+                let checked = foreign.as_ref().and_then(|foreign| foreign.check(chain, &own));
+                Ok(checked.ok_or(reason)??)
             }
         }
     }
@@ -302,7 +315,7 @@ impl Credentials {
             let left = match self.trust(chain) {
                 Ok((now, left)) if now.as_ref() == subject => left,
                 Ok(_) => return "the certificate names another principal now".into(),
-                Err(reason) => return reason,
+                Err(error) => return error.to_string(),
             };
             // Watch the revocations directly, because the node publishes one before it applies any
             // later write.

@@ -141,10 +141,12 @@ impl Gate {
         if routes::is_public(path) {
             return Ok((self.routers.public(), None, None));
         }
-        self.hosts.check(request).map_err(|problem| ApiError::new(Code::Forbidden, problem))?;
+        self.hosts
+            .check(request)
+            .map_err(|error| ApiError::new(Code::Forbidden, error.to_string()))?;
         let (principal, token) = self
             .authenticate(headers, handshake)
-            .map_err(|problem| ApiError::new(Code::Unauthenticated, problem))?;
+            .map_err(|error| ApiError::new(Code::Unauthenticated, error.to_string()))?;
         let (router, state) = self.routers.of(principal.name())?;
         let is_read = path::is_read(method, path);
         let activity = if is_read { Activity::Reading } else { Activity::Writing };
@@ -173,7 +175,7 @@ impl Gate {
         &self,
         headers: &HeaderMap,
         handshake: &Handshake,
-    ) -> Result<(Principal, Option<ValidToken>), String> {
+    ) -> Result<(Principal, Option<ValidToken>), AuthenticationError> {
         if !self.credentials.are_required() {
             return Ok((Principal::Developer, None));
         }
@@ -183,30 +185,45 @@ impl Gate {
         }
         if let Some(header) = headers.get(AUTHORIZATION) {
             let token = auth::token(header).and_then(|token| self.credentials.check_token(token));
-            let token = token.ok_or("unknown token; check http.tokens_file")?;
+            let token = token.ok_or(AuthenticationError::UnknownToken)?;
             return Ok((Principal::Token(Arc::clone(&token.name)), Some(token)));
         }
-        let problem = match handshake {
+        match handshake {
             Handshake::Certified { subject: Some(Subject::Client { name, .. }), .. } => {
-                return Ok((Principal::Certificate(name.as_str().into()), None));
+                Ok((Principal::Certificate(name.as_str().into()), None))
             }
             // A Byzantine validator must not be able to write through an honest one.
-            Handshake::Certified { .. } => {
-                "the TLS certificate is that of a node; use that of a client"
-            }
-            Handshake::Mounted(_) => "send `Authorization: Bearer TOKEN`",
-            _ => "send `Authorization: Bearer TOKEN`, or a client's TLS certificate",
-        };
-        Err(problem.into())
+            Handshake::Certified { .. } => Err(AuthenticationError::NodeCertificate),
+            Handshake::Mounted(_) => Err(AuthenticationError::NoToken),
+            _ => Err(AuthenticationError::NoCredentials),
+        }
     }
 }
 
+/// Why a request has no principal.
+#[derive(Debug, thiserror::Error)]
+enum AuthenticationError {
+    #[error("send `Authorization: Bearer TOKEN`, or a client's TLS certificate")]
+    NoCredentials,
+    /// Mounted routes do not see TLS certificates.
+    #[error("send `Authorization: Bearer TOKEN`")]
+    NoToken,
+    #[error("unknown token; check http.tokens_file")]
+    UnknownToken,
+    #[error("the TLS certificate is that of a node; use that of a client")]
+    NodeCertificate,
+    #[error("the name {ROOT} is reserved")]
+    ReservedName,
+    #[error("invalid principal: {0}")]
+    InvalidName(auth::InvalidName),
+}
+
 /// Checks a principal that an application has named. Its users may have chosen their names.
-fn check_vouched(principal: &Principal) -> Result<(), String> {
+fn check_vouched(principal: &Principal) -> Result<(), AuthenticationError> {
     if *principal != Principal::Developer && principal.name() == ROOT {
-        return Err(format!("the name {ROOT} is reserved"));
+        return Err(AuthenticationError::ReservedName);
     }
-    auth::check_name(principal.name()).map_err(|rule| format!("invalid principal: {rule}"))
+    auth::check_name(principal.name()).map_err(AuthenticationError::InvalidName)
 }
 
 /// Adds the headers that keep browsers from running a response, and caches from storing it.

@@ -20,6 +20,23 @@ const QUORUM_TIMEOUT: Duration = Duration::from_millis(800);
 
 const FAULTED: &str = "stopped by a fault; the log of the node names the cause";
 
+/// Why a probe fails.
+#[derive(Debug, thiserror::Error)]
+enum Unavailable {
+    #[error("{FAULTED}")]
+    Faulted,
+    #[error("g{group} is {FAULTED}")]
+    GroupFaulted { group: usize },
+    /// Never [`Health::Faulted`], whose cause is private.
+    #[error("{0}")]
+    Health(Health),
+    #[error("waiting: no quorum confirmed a read on this node within {QUORUM_TIMEOUT:?}")]
+    NoQuorum,
+    /// Never [`ReadError::Faulted`], whose cause is private.
+    #[error(transparent)]
+    Read(ReadError),
+}
+
 pub(crate) fn routes() -> Router<ServerState> {
     Router::new().route("/healthz", get(liveness)).route("/readyz", get(readiness))
 }
@@ -27,8 +44,8 @@ pub(crate) fn routes() -> Router<ServerState> {
 /// Fails only if a restart is the remedy. Restarting nodes that lack a quorum would not help.
 async fn liveness(State(state): State<ServerState>) -> (StatusCode, String) {
     answer(match state.node().backend().health() {
-        Health::Faulted { .. } => Err(FAULTED.into()),
-        closed @ Health::Closed => Err(closed.to_string()),
+        Health::Faulted { .. } => Err(Unavailable::Faulted),
+        closed @ Health::Closed => Err(Unavailable::Health(closed)),
         _ => Ok("alive"),
     })
 }
@@ -37,7 +54,7 @@ async fn readiness(State(state): State<ServerState>) -> (StatusCode, String) {
     answer(check_ready(state.node()).await.map(|()| "ready"))
 }
 
-async fn check_ready(node: &AnyNode) -> Result<(), String> {
+async fn check_ready(node: &AnyNode) -> Result<(), Unavailable> {
     check_health(node)?;
     // A node that was just cut off still believes in its leader. The groups share their members and
     // connections, so one barrier is enough, and lets the other idle groups sleep.
@@ -47,15 +64,13 @@ async fn check_ready(node: &AnyNode) -> Result<(), String> {
     // The node may have learned the reason meanwhile.
     check_health(node)?;
     Err(match error {
-        ReadError::Timeout => {
-            format!("waiting: no quorum confirmed a read on this node within {QUORUM_TIMEOUT:?}")
-        }
-        ReadError::Faulted { .. } => FAULTED.into(),
-        error => error.to_string(),
+        ReadError::Timeout => Unavailable::NoQuorum,
+        ReadError::Faulted { .. } => Unavailable::Faulted,
+        error => Unavailable::Read(error),
     })
 }
 
-fn check_health(node: &AnyNode) -> Result<(), String> {
+fn check_health(node: &AnyNode) -> Result<(), Unavailable> {
     match node.life_cycle().health(node.backend().health()) {
         Health::Ready => Ok(()),
         health => Err(public_reason(&health, &node.metrics().groups)),
@@ -63,15 +78,15 @@ fn check_health(node: &AnyNode) -> Result<(), String> {
 }
 
 /// Says why a node is not ready, without the cause of a fault.
-fn public_reason(health: &Health, groups: &[GroupMetrics]) -> String {
+fn public_reason(health: &Health, groups: &[GroupMetrics]) -> Unavailable {
     match (health, groups.iter().position(|group| group.is_faulted)) {
-        (Health::Faulted { .. }, _) => FAULTED.into(),
-        (_, Some(group)) => format!("g{group} is {FAULTED}"),
-        (_, None) => health.to_string(),
+        (Health::Faulted { .. }, _) => Unavailable::Faulted,
+        (_, Some(group)) => Unavailable::GroupFaulted { group },
+        (_, None) => Unavailable::Health(health.clone()),
     }
 }
 
-fn answer(outcome: Result<&str, String>) -> (StatusCode, String) {
+fn answer(outcome: Result<&str, Unavailable>) -> (StatusCode, String) {
     match outcome {
         Ok(state) => (StatusCode::OK, format!("{state}\n")),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
@@ -86,9 +101,12 @@ mod tests {
     fn cause_of_a_fault_stays_private() {
         let mut groups = [GroupMetrics::default(), GroupMetrics::default()];
         let waiting = Health::Waiting { reason: "details".into() };
-        assert_eq!(public_reason(&waiting, &groups), "waiting: details");
-        assert_eq!(public_reason(&Health::Faulted { cause: "details".into() }, &groups), FAULTED);
+        assert_eq!(public_reason(&waiting, &groups).to_string(), "waiting: details");
+        assert_eq!(
+            public_reason(&Health::Faulted { cause: "details".into() }, &groups).to_string(),
+            FAULTED
+        );
         groups[1].is_faulted = true;
-        assert_eq!(public_reason(&waiting, &groups), format!("g1 is {FAULTED}"));
+        assert_eq!(public_reason(&waiting, &groups).to_string(), format!("g1 is {FAULTED}"));
     }
 }

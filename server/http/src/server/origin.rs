@@ -12,6 +12,21 @@ use axum::http::header::{HOST, ORIGIN};
 use axum::http::uri::Authority;
 use quorate::{Config, NodeError, builtin};
 
+/// Why a request counts as one that a foreign web page may have caused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum OriginError {
+    /// The request names a host under which the server does not answer.
+    #[error("unknown host {name:?}; add it to http.allowed_hosts")]
+    UnknownHost {
+        /// The host, without its port.
+        name: String,
+    },
+    /// The browser reports that another page has sent the request.
+    #[error("requests of other web pages are refused")]
+    ForeignPage,
+}
+
 /// The host names under which the server answers, in addition to all IP addresses.
 #[derive(Debug)]
 pub(crate) struct AllowedHosts(Vec<String>);
@@ -27,12 +42,12 @@ impl AllowedHosts {
     }
 
     /// Refuses a request that a foreign web page may have caused.
-    pub(crate) fn check(&self, request: &Request) -> Result<(), String> {
+    pub(crate) fn check(&self, request: &Request) -> Result<(), OriginError> {
         let (method, text) = (request.method(), |name| header(request, name));
         // Browsers always name the host. Some health checkers do not.
         let host = host(request);
         if let Some(name) = host.map(without_port).filter(|name| !self.allows(name)) {
-            return Err(format!("unknown host {name:?}; add it to http.allowed_hosts"));
+            return Err(OriginError::UnknownHost { name: name.into() });
         }
         let is_foreign_origin = text(ORIGIN.as_str()).is_some_and(|origin| {
             let pair = origin.split_once("://").zip(host);
@@ -42,7 +57,7 @@ impl AllowedHosts {
         let follows_link = method == Method::GET && text("sec-fetch-dest") == Some("document");
         let is_foreign_site = matches!(text("sec-fetch-site"), Some("cross-site" | "same-site"));
         if is_foreign_origin || (is_foreign_site && !follows_link) {
-            return Err("requests of other web pages are refused".into());
+            return Err(OriginError::ForeignPage);
         }
         Ok(())
     }

@@ -33,7 +33,7 @@ use crate::server::coalesce::Coalesced;
 use crate::server::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
 use crate::server::credentials::{Credentials, ValidToken};
 use crate::server::guard::Guard;
-use crate::server::origin::AllowedHosts;
+use crate::server::origin::{AllowedHosts, OriginError};
 use crate::server::served::AnyNode;
 use crate::server::slots::{Activity, Entitlement, Usage};
 use crate::server::{Listener, Server, ServerError};
@@ -359,7 +359,7 @@ impl Connection {
     /// # Errors
     ///
     /// The reason, for the client.
-    pub fn check_origin(&self, request: &Request) -> Result<(), String> {
+    pub fn check_origin(&self, request: &Request) -> Result<(), OriginError> {
         self.0.hosts.check(request)
     }
 

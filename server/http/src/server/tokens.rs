@@ -22,6 +22,24 @@ const TOKEN_BYTES_MIN: usize = 32;
 /// The most names that a message lists.
 const NAMES_MAX: usize = 100;
 
+/// Why a line of the file adds no token.
+#[derive(Debug, thiserror::Error)]
+enum LineError {
+    #[error("expected a name and a token, separated by a space")]
+    NotTwoWords,
+    #[error(transparent)]
+    Name(#[from] auth::InvalidName),
+    #[error(
+        "a token has at least {TOKEN_BYTES_MIN} printable ASCII characters; `openssl rand -hex 32` \
+         makes one"
+    )]
+    Token,
+    #[error("a hash has 64 hexadecimal digits")]
+    Hash,
+    #[error("an earlier line has the same token")]
+    Duplicate,
+}
+
 /// The names and hashes of the valid tokens.
 #[derive(Clone, Default)]
 pub(crate) struct Tokens(Vec<(Arc<str>, String)>);
@@ -82,25 +100,22 @@ impl Tokens {
         (tokens, first_problem)
     }
 
-    fn add(&mut self, line: &str) -> Result<(), String> {
+    fn add(&mut self, line: &str) -> Result<(), LineError> {
         let [name, token] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-            return Err("expected a name and a token, separated by a space".into());
+            return Err(LineError::NotTwoWords);
         };
         auth::check_name(name)?;
         if token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(format!(
-                "a token has at least {TOKEN_BYTES_MIN} printable ASCII characters; `openssl rand \
-                 -hex 32` makes one"
-            ));
+            return Err(LineError::Token);
         }
         let hash = token
             .strip_prefix("sha256:")
             .map_or_else(|| sha256_hex(token.as_bytes()), str::to_ascii_lowercase);
         if hash.len() != 64 || !hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err("a hash has 64 hexadecimal digits".into());
+            return Err(LineError::Hash);
         }
         if self.0.iter().any(|(_, known)| *known == hash) {
-            return Err("an earlier line has the same token".into());
+            return Err(LineError::Duplicate);
         }
         self.0.push((name.into(), hash));
         Ok(())

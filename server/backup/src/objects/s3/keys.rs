@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::io::Read as _;
 
+use super::settings_error::SettingsError;
+
 /// Far more than any file of credentials has.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -17,15 +19,13 @@ pub(super) struct Keys {
 impl Keys {
     /// Returns `None` if a key is missing. Without keys, the client would ask the metadata address
     /// of a cloud instance.
-    fn find(setting: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+    fn find(setting: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, SettingsError> {
         let keys = setting("AWS_ACCESS_KEY_ID").zip(setting("AWS_SECRET_ACCESS_KEY"));
         let Some((id, secret)) = keys else { return Ok(None) };
         let token = setting("AWS_SESSION_TOKEN");
         let is_printable = |value: &String| value.bytes().all(|byte| byte.is_ascii_graphic());
         if !is_printable(&id) || !token.iter().all(is_printable) {
-            return Err("AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN contains an invalid character, \
-                        such as a line break"
-                .into());
+            return Err(SettingsError::UnprintableKeys);
         }
         Ok(Some(Self { id, secret, token }))
     }
@@ -50,14 +50,16 @@ pub(super) enum KeySource {
 
 impl KeySource {
     /// Selects the source, in the same order as the tools of AWS. Reads no file.
-    pub(super) fn find(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+    pub(super) fn find(
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Option<Self>, SettingsError> {
         let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".into());
         let file = variable("AWS_SHARED_CREDENTIALS_FILE").map(|path| Self::File { path, profile });
         Ok(Keys::find(variable)?.map(Self::Environment).or(file))
     }
 
     /// Returns the current keys. This blocks.
-    pub(super) fn read(&self) -> Result<Keys, String> {
+    pub(super) fn read(&self) -> Result<Keys, SettingsError> {
         let (path, profile) = match self {
             Self::Environment(keys) => return Ok(keys.clone()),
             Self::File { path, profile } => (path, profile),
@@ -65,12 +67,10 @@ impl KeySource {
         let mut text = String::new();
         File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text))
-            .map_err(|error| format!("AWS_SHARED_CREDENTIALS_FILE {path:?}: {error}"))?;
-        Keys::find(&|name| setting(&text, profile, name))?.ok_or_else(|| {
-            format!(
-                "{path:?} has no aws_access_key_id and aws_secret_access_key for the profile \
-                 {profile:?}"
-            )
+            .map_err(|cause| SettingsError::KeyFile { path: path.clone(), cause })?;
+        Keys::find(&|name| setting(&text, profile, name))?.ok_or_else(|| SettingsError::NoProfile {
+            path: path.clone(),
+            profile: profile.clone(),
         })
     }
 }
