@@ -24,7 +24,7 @@ use crate::nodes::target::{Target, TargetSpec};
 use crate::nodes::within::Within;
 use crate::plug_ins::PlugIns;
 use crate::process::runtime::in_runtime;
-use crate::tasks::{Stop, Task};
+use crate::tasks::{Stop, Task, TaskError};
 use crate::terminal::stderr::without_keys;
 use crate::{dispatch, program};
 
@@ -238,7 +238,9 @@ impl<S: 'static> App<S> {
         let typed = self.typed;
         self.tasks.push(Box::new(move |node, stop| {
             let task = task(Arc::clone(typed(node)), stop);
-            Box::pin(async { task.await.map_err(|error| error.to_string()) })
+            Box::pin(async {
+                task.await.map_err(|error| TaskError::Failed { message: error.to_string() })
+            })
         }));
         self
     }

@@ -6,9 +6,11 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quorate::certificate::{Scheme, Tip};
+use quorate::error::NameError;
 use quorate::watch::{WatchCursor, WatchOptions};
 use quorate::{Config, ConfigError, NodeId, Origin, ShardKey};
 
+use crate::duration_error::DurationError;
 use crate::events::arguments::EventsCommand;
 use crate::exit::EXIT_HELP;
 use crate::locks::lock_args::{
@@ -390,13 +392,10 @@ pub(crate) struct WatchArgs {
     pub(crate) progress_every: Duration,
 }
 
-fn progress_interval(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+fn progress_interval(text: &str) -> Result<Duration, DurationError> {
+    let time = humantime::parse_duration(text)?;
     let (min, max) = (WatchOptions::INTERVAL_MIN, WatchOptions::INTERVAL_MAX);
-    (min..=max)
-        .contains(&time)
-        .then_some(time)
-        .ok_or_else(|| format!("must be from {min:?} to {max:?}"))
+    (min..=max).contains(&time).then_some(time).ok_or(DurationError::ProgressIntervalOutOfRange)
 }
 
 #[derive(Debug, Args)]
@@ -899,22 +898,19 @@ pub(crate) struct SwitchArgs {
     pub(crate) backup: Option<PathBuf>,
 }
 
-fn shard(text: &str) -> Result<ShardKey, String> {
-    ShardKey::parse(text).map_err(|error| error.to_string())
+fn shard(text: &str) -> Result<ShardKey, NameError> {
+    ShardKey::parse(text)
 }
 
-fn org(text: &str) -> Result<String, String> {
-    ShardKey::new(text, "any").map(|_| text.into()).map_err(|error| error.to_string())
+fn org(text: &str) -> Result<String, NameError> {
+    ShardKey::new(text, "any").map(|_| text.into())
 }
 
 /// Parses a time to live of at least one millisecond, the resolution of log time.
-pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+pub(crate) fn time_to_live(text: &str) -> Result<Duration, DurationError> {
+    let time = humantime::parse_duration(text)?;
     match time.as_millis() {
-        0 => {
-            Err("the time to live must be at least 1ms; use `quorate kv del` to delete a key"
-                .into())
-        }
+        0 => Err(DurationError::TimeToLiveTooShort),
         _ => Ok(time),
     }
 }

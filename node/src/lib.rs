@@ -10,6 +10,7 @@
 mod app;
 mod cli;
 mod dispatch;
+mod duration_error;
 mod effect_threads;
 mod events;
 mod exit;

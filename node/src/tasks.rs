@@ -2,22 +2,32 @@
 
 use std::pin::Pin;
 
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::nodes::open::Opened;
 
-/// Starts a task on a node. The task must end soon after its [`Stop`], and fails with a message.
+/// Starts a task on a node. The task must end soon after its [`Stop`].
 pub(crate) type Task =
-    Box<dyn FnOnce(&Opened, Stop) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>>;
+    Box<dyn FnOnce(&Opened, Stop) -> Pin<Box<dyn Future<Output = Result<(), TaskError>> + Send>>>;
 
 /// Completes when the node begins to shut down.
 pub(crate) type Stop = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// Why a task has ended the service.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TaskError {
+    /// The application's error need not be `Send`, so only its message leaves the task.
+    #[error("{message}")]
+    Failed { message: String },
+    #[error(transparent)]
+    Panicked(JoinError),
+}
+
 /// The tasks of one node.
 pub(crate) struct Tasks {
     waiting: Vec<Task>,
-    running: JoinSet<Result<(), String>>,
+    running: JoinSet<Result<(), TaskError>>,
     stop: CancellationToken,
 }
 
@@ -34,9 +44,9 @@ impl Tasks {
     }
 
     /// Waits until a task fails or panics, and returns the cause. It is cancel safe.
-    pub(crate) async fn failure(&mut self) -> String {
+    pub(crate) async fn failure(&mut self) -> TaskError {
         while let Some(ended) = self.running.join_next().await {
-            if let Err(cause) = ended.unwrap_or_else(|panic| Err(panic.to_string())) {
+            if let Err(cause) = ended.unwrap_or_else(|panic| Err(TaskError::Panicked(panic))) {
                 return cause;
             }
         }

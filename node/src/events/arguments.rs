@@ -7,6 +7,8 @@ use quorate::ShardKey;
 use quorate::events::Place;
 use quorate::events::limits::{LEASE_MS_MAX, LEASE_MS_MIN};
 
+use crate::duration_error::DurationError;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum EventsCommand {
     /// Append events to a stream atomically, and print the number of its last event
@@ -201,8 +203,8 @@ fn time(text: &str) -> Result<SystemTime, &'static str> {
     humantime::parse_rfc3339(text).map_err(|_| "expected now, or UTC as in 2026-01-31T17:05:00Z")
 }
 
-fn lease(text: &str) -> Result<Duration, String> {
-    let lease = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+fn lease(text: &str) -> Result<Duration, DurationError> {
+    let lease = humantime::parse_duration(text)?;
     let allowed = Duration::from_millis(LEASE_MS_MIN)..=Duration::from_millis(LEASE_MS_MAX);
-    allowed.contains(&lease).then_some(lease).ok_or_else(|| "expected 1s to 24h".into())
+    allowed.contains(&lease).then_some(lease).ok_or(DurationError::LeaseOutOfRange)
 }

@@ -53,7 +53,7 @@ pub(crate) async fn run(
         true => work.await,
         false => {
             let result = within.unless_majority_lost(&target, Duration::ZERO, work).await;
-            result.unwrap_or_else(|reason| Err(abandoned(command, &reason)))
+            result.unwrap_or_else(|reason| Err(abandoned(command, &reason.to_string())))
         }
     };
     close_session(kv).await;

@@ -10,6 +10,7 @@ use quorate_http::json::StepResult;
 use serde_json::{Value, json};
 
 use crate::cli::{Output, TxnArgs, time_to_live};
+use crate::duration_error::DurationError;
 use crate::exit::{Exit, Failure};
 use crate::keys::kv::{MAY_BE_APPLIED, close_session, write_failure};
 use crate::nodes::target::TargetSpec;
@@ -94,10 +95,32 @@ fn result_text(key: &str, result: &TransactionResult) -> String {
     }
 }
 
+/// Why the words are no transaction.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum SyntaxError {
+    #[error("the transaction ends before {missing}")]
+    Incomplete { missing: &'static str },
+    #[error("the transaction ends before the key of `{condition}`")]
+    NoKey { condition: String },
+    #[error("`else` needs an `if`")]
+    ElseWithoutIf,
+    #[error(
+        "unknown condition `{word}`; expected exists, absent, revision or value, and `then` before \
+         the steps"
+    )]
+    UnknownCondition { word: String },
+    #[error("`{word}` is not a revision")]
+    Revision { word: String },
+    #[error("unknown step `{word}`; expected put, del or get")]
+    UnknownStep { word: String },
+    #[error("ttl {word}: {cause}")]
+    TimeToLive { word: String, cause: DurationError },
+}
+
 /// Parses `[if CONDITION.. then] STEP.. [else STEP..]`.
 ///
 /// Each keyword takes a fixed number of words, so a key or value may equal a keyword.
-fn parse(words: &[String]) -> Result<Transaction<'_>, String> {
+fn parse(words: &[String]) -> Result<Transaction<'_>, SyntaxError> {
     let mut words = Words(words);
     let mut transaction = Transaction::default();
     let is_conditional = words.skip("if");
@@ -112,7 +135,7 @@ fn parse(words: &[String]) -> Result<Transaction<'_>, String> {
     }
     if words.skip("else") {
         if !is_conditional {
-            return Err("`else` needs an `if`".into());
+            return Err(SyntaxError::ElseWithoutIf);
         }
         transaction.otherwise.push(words.step()?);
         while !words.0.is_empty() {
@@ -126,9 +149,9 @@ fn parse(words: &[String]) -> Result<Transaction<'_>, String> {
 struct Words<'a>(&'a [String]);
 
 impl<'a> Words<'a> {
-    fn next(&mut self, what: &str) -> Result<&'a str, String> {
+    fn next(&mut self, missing: &'static str) -> Result<&'a str, SyntaxError> {
         let word = self.0.split_off_first();
-        word.map(String::as_str).ok_or_else(|| format!("the transaction ends before {what}"))
+        word.map(String::as_str).ok_or(SyntaxError::Incomplete { missing })
     }
 
     /// Consumes the next word if it is `keyword`.
@@ -140,29 +163,28 @@ impl<'a> Words<'a> {
         self.0.first().is_none_or(|word| word == "else")
     }
 
-    fn compare(&mut self) -> Result<Compare<'a>, String> {
+    fn compare(&mut self) -> Result<Compare<'a>, SyntaxError> {
         let kind = self.next("its condition")?;
         if !["exists", "absent", "revision", "value"].contains(&kind) {
-            return Err(format!(
-                "unknown condition `{kind}`; expected exists, absent, revision or value, and \
-                 `then` before the steps"
-            ));
+            return Err(SyntaxError::UnknownCondition { word: kind.into() });
         }
-        let key = self.next(&format!("the key of `{kind}`"))?.as_bytes();
+        let key = self.0.split_off_first();
+        let key = key.ok_or_else(|| SyntaxError::NoKey { condition: kind.into() })?.as_bytes();
         let condition = match kind {
             "exists" => Condition::Exists,
             "absent" => Condition::Missing,
             "value" => Condition::Value(self.next("the value to compare")?.as_bytes()),
             _ => {
                 let number = self.next("the revision to compare")?;
-                let revision = number.parse().map_err(|_| format!("`{number}` is not a revision"));
+                let revision =
+                    number.parse().map_err(|_| SyntaxError::Revision { word: number.into() });
                 Condition::Revision(revision?)
             }
         };
         Ok(Compare { key, condition })
     }
 
-    fn step(&mut self) -> Result<TransactionOp<'a>, String> {
+    fn step(&mut self) -> Result<TransactionOp<'a>, SyntaxError> {
         match self.next("its step")? {
             "get" => Ok(TransactionOp::Get { key: self.next("the key of `get`")?.as_bytes() }),
             "del" => Ok(TransactionOp::Delete { key: self.next("the key of `del`")?.as_bytes() }),
@@ -172,12 +194,13 @@ impl<'a> Words<'a> {
                 let mut ttl_ms = None;
                 if self.skip("ttl") {
                     let time = self.next("the time of `ttl`")?;
-                    let ttl = time_to_live(time).map_err(|error| format!("ttl {time}: {error}"))?;
+                    let ttl = time_to_live(time)
+                        .map_err(|cause| SyntaxError::TimeToLive { word: time.into(), cause })?;
                     ttl_ms = Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
                 }
                 Ok(TransactionOp::Put { key, value, ttl_ms })
             }
-            other => Err(format!("unknown step `{other}`; expected put, del or get")),
+            other => Err(SyntaxError::UnknownStep { word: other.into() }),
         }
     }
 }
@@ -218,7 +241,7 @@ mod tests {
             ("put a 1 else del a", "`else` needs an `if`"),
             ("if exists a else", "ends before its step"),
         ] {
-            let found = parse(&words(text)).unwrap_err();
+            let found = parse(&words(text)).unwrap_err().to_string();
             assert!(found.contains(problem), "{text}: {found}");
         }
     }

@@ -21,7 +21,7 @@ use crate::locks::job::Job;
 use crate::locks::lock_args::ClaimArgs;
 use crate::nodes::cluster_status::status_hint;
 use crate::nodes::target::{Target, TargetSpec};
-use crate::nodes::within::Within;
+use crate::nodes::within::{MajorityLost, Within};
 use crate::process::signals::{Signals, Stop};
 
 /// Maximum time for the command and its children to exit gracefully.
@@ -142,7 +142,9 @@ impl LockClient<'_> {
                 timeout(CLEANUP_TIMEOUT, releasing).await.map_err(|_| Stop::Signalled(caught))?
             }
         };
-        let released = released.and_then(|answer| answer.map_err(|error| error.to_string()));
+        let released = released
+            .map_err(ReleaseError::MajorityLost)
+            .and_then(|answer| answer.map_err(ReleaseError::Lock));
         let (status, is_cut_short) = ended?;
         // The release can succeed even though this process had given up the lock as lost.
         let held = if is_cut_short { Ok(false) } else { released };
@@ -191,12 +193,21 @@ async fn run_command(
     job.supervise(hold).await.map_err(Failure::service)
 }
 
+/// Why a release does not show whether the hold has lasted.
+#[derive(Debug, thiserror::Error)]
+enum ReleaseError {
+    #[error(transparent)]
+    MajorityLost(MajorityLost),
+    #[error(transparent)]
+    Lock(LockError),
+}
+
 /// Combines the status of the program with whether the hold lasted until it exited.
 fn outcome(
     noun: &str,
     program: &str,
     status: ExitStatus,
-    held: Result<bool, String>,
+    held: Result<bool, ReleaseError>,
 ) -> Result<Exit, Failure> {
     match held {
         Ok(true) => {

@@ -15,6 +15,19 @@ pub(crate) struct NodeAt {
     pub(crate) address: Address,
 }
 
+/// Why a text names no node with its address, or no host.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error("{text:?} has no `=`; write n1=HOST:PORT")]
+    NoSeparator { text: String },
+    #[error(transparent)]
+    Node(#[from] IdError),
+    #[error(transparent)]
+    Address(#[from] SetupError),
+    #[error("{text:?} is not a host name; write it without a port, as in db.example")]
+    HostName { text: String },
+}
+
 impl NodeAt {
     /// Formats it as a shell argument. Unquoted brackets of an IPv6 address would be a pattern.
     pub(crate) fn argument(&self) -> String {
@@ -29,30 +42,28 @@ impl From<NodeAt> for String {
 }
 
 impl TryFrom<String> for NodeAt {
-    type Error = String;
+    type Error = AddressError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, AddressError> {
         text.parse()
     }
 }
 
 impl FromStr for NodeAt {
-    type Err = String;
+    type Err = AddressError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (node, address) = text
-            .split_once('=')
-            .ok_or_else(|| format!("{text:?} has no `=`; write n1=HOST:PORT"))?;
-        let node = node.parse().map_err(|error: IdError| error.to_string())?;
-        Ok(Self { node, address: address.parse().map_err(|error: SetupError| error.to_string())? })
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        let (node, address) =
+            text.split_once('=').ok_or_else(|| AddressError::NoSeparator { text: text.into() })?;
+        Ok(Self { node: node.parse()?, address: address.parse()? })
     }
 }
 
 /// Parses a host name, or an IPv4 address.
-pub(crate) fn host_name(text: &str) -> Result<String, String> {
+pub(crate) fn host_name(text: &str) -> Result<String, AddressError> {
     match format!("{text}:1").parse::<Address>() {
         Ok(address) if !address.host().starts_with('[') => Ok(address.host().into()),
-        _ => Err(format!("{text:?} is not a host name; write it without a port, as in db.example")),
+        _ => Err(AddressError::HostName { text: text.into() }),
     }
 }
 
@@ -65,7 +76,7 @@ mod tests {
         let at: NodeAt = "n12=db.example:7410".parse().unwrap();
         assert_eq!((at.node, at.address.to_string()), (NodeId::new(12), "db.example:7410".into()));
         for text in ["n1", "1=a:1", "n0=a:1", "n01=a:1", "n+1=a:1", "N1=a:1", "=a:1", "node=a:1"] {
-            let problem = text.parse::<NodeAt>().unwrap_err();
+            let problem = text.parse::<NodeAt>().unwrap_err().to_string();
             assert!(problem.contains("n1"), "{text}: {problem}");
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate::error::StatusError;
 use quorate::status::{GroupStatus, MemberRole};
 use quorate::{Client, Health, Kv, NodeId, Status};
 
@@ -12,7 +13,7 @@ pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const NOT_ASKED: &str = "not asked: it is not in [client.nodes]";
 
 /// The status of each configured node, or the error from querying it.
-pub(crate) type Statuses = Vec<(NodeId, Result<Status, String>)>;
+pub(crate) type Statuses = Vec<(NodeId, Result<Status, StatusError>)>;
 
 /// Returns the first group's status from the most advanced node. A new learner knows the term long
 /// before it knows the members.

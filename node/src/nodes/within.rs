@@ -21,6 +21,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that has missed a first check may only be slow, so it gets the time of a handshake.
 const SECOND_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A command has given up, because no election can succeed.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "too few members are reachable (no answer from {}): {hint}; --within waits longer",
+    .missing.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+)]
+pub(crate) struct MajorityLost {
+    /// The voters that do not answer.
+    missing: Vec<NodeId>,
+    /// The [`status_hint`] at that time.
+    hint: String,
+}
+
 /// The value of `--within`, if given.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Within(Option<Duration>);
@@ -61,7 +74,7 @@ impl Within {
         target: &Target,
         at_least: Duration,
         work: impl Future<Output = T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, MajorityLost> {
         tokio::select! {
             biased;
             done = work => Ok(done),
@@ -69,7 +82,7 @@ impl Within {
         }
     }
 
-    async fn majority_lost(self, target: &Target, at_least: Duration) -> String {
+    async fn majority_lost(self, target: &Target, at_least: Duration) -> MajorityLost {
         let (None, Target::Client(client)) = (self.0, target) else { return pending().await };
         sleep(at_least).await;
         loop {
@@ -77,12 +90,7 @@ impl Within {
             if missing_voters(client, STATUS_TIMEOUT).await.is_some()
                 && let Some(missing) = missing_voters(client, SECOND_CHECK_TIMEOUT).await
             {
-                let missing: Vec<_> = missing.iter().map(NodeId::to_string).collect();
-                return format!(
-                    "too few members are reachable (no answer from {}): {}; --within waits longer",
-                    missing.join(", "),
-                    status_hint(client.kv())
-                );
+                return MajorityLost { missing, hint: status_hint(client.kv()) };
             }
         }
     }

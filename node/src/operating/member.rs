@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate::certificate::{ChangeProposal, ValidatorChange};
-use quorate::error::AdminError;
+use quorate::error::{AdminError, StatusError};
 use quorate::status::MemberRole;
 use quorate::{Client, ClientConfig, ErrorKind, GroupId, Health, MemberChange, NodeId, Status};
 use serde_json::json;
@@ -326,7 +326,8 @@ async fn list(client: &Client, within: Duration, output: Output) -> Result<Exit,
     let statuses = client.statuses(within).await;
     let Some(group) = newest(&statuses) else {
         let problems = statuses.iter().filter_map(|(_, status)| status.as_ref().err());
-        return Err(Failure::service(problems.cloned().collect::<Vec<_>>().join("; ")));
+        let problems: Vec<_> = problems.map(StatusError::to_string).collect();
+        return Err(Failure::service(problems.join("; ")));
     };
     if members(group).next().is_none() {
         let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
@@ -334,13 +335,13 @@ async fn list(client: &Client, within: Duration, output: Output) -> Result<Exit,
         let waiting = waiting.collect::<Vec<_>>().join("; ");
         return Err(Failure::service(format!("there are no members yet: {waiting}")));
     }
-    let states: BTreeMap<NodeId, &Result<Status, String>> =
+    let states: BTreeMap<NodeId, &Result<Status, StatusError>> =
         statuses.iter().map(|(node, status)| (*node, status)).collect();
     let rows: Vec<_> = members(group).map(|(node, role)| (node, role, states.get(&node))).collect();
     let leads = |node: NodeId| group.leader == Some(node);
-    let health = |status: Option<&&Result<Status, String>>| match status {
+    let health = |status: Option<&&Result<Status, StatusError>>| match status {
         Some(Ok(status)) => status.health.to_string(),
-        Some(Err(problem)) => problem.clone(),
+        Some(Err(problem)) => problem.to_string(),
         None => NOT_ASKED.into(),
     };
     let data = |node| group.member_data.get(node).map(|data| String::from_utf8_lossy(data));

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
+use quorate::error::StatusError;
 use quorate::status::{GroupStatus, Problem};
 use quorate::{Client, Health, NodeId, Status};
 use serde_json::{Value, json};
@@ -91,8 +92,9 @@ async fn watch(
 
 /// Returns the exit code for all, some or no nodes being ready. A split cluster is never sound.
 fn exit_code(statuses: &Statuses) -> Exit {
-    let is_ready =
-        |status: &Result<Status, String>| matches!(status, Ok(it) if it.health == Health::Ready);
+    let is_ready = |status: &Result<Status, StatusError>| {
+        status.as_ref().is_ok_and(|status| status.health == Health::Ready)
+    };
     match statuses.iter().filter(|(_, status)| is_ready(status)).count() {
         0 => Exit::Service,
         ready if ready < statuses.len() || !split::signs(statuses).is_empty() => Exit::Problems,
@@ -110,7 +112,7 @@ fn not_asked(statuses: &Statuses) -> Vec<NodeId> {
 fn cluster_json(statuses: &Statuses) -> Value {
     let nodes = statuses.iter().map(|(node, status)| match status {
         Ok(status) => as_json(status),
-        Err(problem) => json!({ "node": node.number(), "problem": problem }),
+        Err(problem) => json!({ "node": node.number(), "problem": problem.to_string() }),
     });
     let not_asked = not_asked(statuses).into_iter().map(NodeId::number);
     json!({
@@ -356,8 +358,9 @@ mod tests {
             group.members = [1, 2].map(NodeId::new).into();
             let mut status = Status::new(NodeId::new(1), "raft", Durability::Disk, Health::Ready);
             status.groups.push(group);
-            let statuses =
-                vec![(status.node, Ok(status)), (NodeId::new(silent), Err("down".into()))];
+            let node = NodeId::new(silent);
+            let down = StatusError::timed_out(node, "a:1".into(), STATUS_TIMEOUT);
+            let statuses = vec![(status.node, Ok(status)), (node, Err(down))];
             cluster_text(&statuses).contains(&format!("start n{silent}, or remove"))
         };
         assert!(advises(1, 2));

@@ -1,11 +1,20 @@
 //! The standard `OTEL_` variables that the OpenTelemetry SDK leaves to its caller.
 
+/// A variable asks for something that this program lacks.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unsupported {
+    #[error("OTEL_TRACES_EXPORTER is {exporters:?}; use `otlp` or `none`")]
+    Exporters { exporters: String },
+    #[error("{name} is {protocol:?}; use `http/protobuf`")]
+    Protocol { name: String, protocol: String },
+}
+
 /// Returns whether to export traces. `variable` returns a value, which is empty if it is unset.
 ///
 /// # Errors
 ///
 /// The variables ask for an exporter or a protocol that this program lacks.
-pub(crate) fn is_export_enabled(variable: impl Fn(&str) -> String) -> Result<bool, String> {
+pub(crate) fn is_export_enabled(variable: impl Fn(&str) -> String) -> Result<bool, Unsupported> {
     let value = |name: &str| variable(name).trim().to_lowercase();
     // The variable for traces overrides the one for all signals.
     let otlp = |setting: &str| {
@@ -18,11 +27,11 @@ pub(crate) fn is_export_enabled(variable: impl Fn(&str) -> String) -> Result<boo
         return Ok(false);
     }
     if !exporters.is_empty() && !exporters.split(',').any(|name| name.trim() == "otlp") {
-        return Err(format!("OTEL_TRACES_EXPORTER is {exporters:?}; use `otlp` or `none`"));
+        return Err(Unsupported::Exporters { exporters });
     }
     match otlp("PROTOCOL") {
         Some((protocol, name)) if protocol != "http/protobuf" => {
-            Err(format!("{name} is {protocol:?}; use `http/protobuf`"))
+            Err(Unsupported::Protocol { name, protocol })
         }
         _ => Ok(true),
     }

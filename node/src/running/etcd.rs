@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 #[cfg(not(feature = "etcd"))]
-use absent::Gateway;
+pub(crate) use absent::Gateway;
 use quorate::tls::{CertificateInfo, Subject};
 use quorate::{ClientConfig, Config};
 #[cfg(feature = "etcd")]
-use quorate_etcd_gateway::Gateway;
+pub(crate) use quorate_etcd_gateway::Gateway;
 use tokio::signal::unix::SignalKind;
 
 use crate::cli::Global;

@@ -1,14 +1,14 @@
 //! The HTTP server of `quorate serve`, or its absence in a build without the feature `http`.
 
 #[cfg(not(feature = "http"))]
-pub(crate) use absent::Server;
+use absent::ServerError;
 #[cfg(not(feature = "http"))]
-use absent::{Listener, ServerError};
+pub(crate) use absent::{Listener, Server};
 use quorate::Config;
 #[cfg(feature = "http")]
-pub(crate) use quorate_http::Server;
+use quorate_http::ServerError;
 #[cfg(feature = "http")]
-use quorate_http::{Listener, ServerError};
+pub(crate) use quorate_http::{Listener, Server};
 
 use crate::exit::Failure;
 

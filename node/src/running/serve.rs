@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
+use quorate::config::BackupConfig;
 use quorate::plugin::PeerState;
 use quorate::status::{EventStream, Problem, ProblemKind};
 use quorate::tls::CertificateInfo;
@@ -69,28 +70,9 @@ async fn serve(
     shutdown: &mut ShutdownTrigger,
 ) -> Result<Option<Exit>, Failure> {
     let mut reload = signal(SignalKind::hangup()).map_err(Failure::service)?;
-    let network_config = match config.transport.kind.as_str() {
-        "quic" | "tcp" => Some(builtin::network(&config).map_err(Failure::usage)?),
-        "none" => {
-            return Err(Failure::usage(
-                "transport.kind is none, so no client could reach the node; `quorate \
-                 init-cluster` writes a secret or a configuration for `quorate serve`, or set \
-                 transport.kind to \"quic\" or \"tcp\"",
-            ));
-        }
-        _ => None,
-    };
-    let has_secret = config.cluster.has_secret();
-    // With a secret, the node has no certificate files, and renews by itself.
-    let network_config = network_config.filter(|_| !has_secret);
+    let network_config = certificate_files(&config)?;
     // Accept connections during replay. A log line reports when the node is ready.
     config.node.open_within = Duration::ZERO;
-    let about = format!(
-        "driver {}, durability {}, data in {}",
-        config.driver.kind,
-        config.node.durability,
-        config.node.data_dir.display()
-    );
     let backups = config.backup.clone();
     // The schedule reports such a location, for which a node must not stay down.
     if backups.unusual_path().is_some() {
@@ -99,6 +81,7 @@ async fn serve(
     startup::check(&config, machine)?;
     let (mut listener, mut probes) = (http::bind(&config, arguments.dev_http_port)?, None);
     let gateway = etcd::bind(&config)?;
+    let has_secret = config.cluster.has_secret();
     let stored = || builtin::data_dir_info(&config.node.data_dir);
     let is_damaged = || matches!(stored(), Ok(Some(it)) if it.is_damaged);
     let was_damaged = is_damaged();
@@ -119,130 +102,233 @@ async fn serve(
         Err(_) if !was_damaged && probes.is_none() && is_damaged() => return Ok(None),
         opened => opened.map_err(open::failure)?,
     };
-    let network_config = network_config.as_ref();
     let node = opened.any();
     if let Some(probes) = probes {
         probes.close().await;
         listener = match http::bind(&config, arguments.dev_http_port) {
             Ok(listener) => listener,
-            Err(failure) => return open::close(&node, Err(failure)).await.map(Some),
+            Err(failure) => return Err(abandon(&node, failure).await),
         };
     }
-    let listens = match node.serve_clients().and_then(|()| node.network_status()) {
-        Ok(network) => format!("listens on {}", network.listens_on),
-        Err(_) => format!("has transport {}, which `--connect` cannot use", config.transport.kind),
-    };
-    let server = listener.map(|listener| match &opened {
-        Opened::Standard(node) => listener.serve(Arc::clone(node)),
-        Opened::Custom(node) => listener.serve(Arc::clone(node)),
-    });
-    let server = match server.transpose() {
-        Ok(server) => server,
-        Err(error) => return open::close(&node, Err(Failure::usage(error))).await.map(Some),
-    };
-    let gateway = match gateway.map(|gateway| etcd::serve(gateway, &opened)).transpose() {
-        Ok(gateway) => gateway,
-        Err(failure) => return open::close(&node, Err(failure)).await.map(Some),
-    };
-    let schedule = match &opened {
-        Opened::Standard(node) => Schedule::start(Arc::clone(node), &backups),
-        Opened::Custom(node) => Schedule::start(Arc::clone(node), &backups),
-    };
-    let schedule = match schedule {
-        Ok(schedule) => schedule,
-        Err(error) => return open::close(&node, Err(backup::failure(error))).await.map(Some),
-    };
-    let mut status_log = StatusLog::new(node.status().node);
-    status_log.log(&format!("{listens}, {about}"));
-    if let Some(server) = &server {
-        status_log.log(&format!("serves {}", server.url()));
-    }
-    if let Some(gateway) = &gateway {
-        status_log.log(&format!("has the etcd API at {}", gateway.url()));
-    }
-    let servers: Vec<_> = server.into_iter().chain(gateway).collect();
-    if schedule.is_some() {
-        let interval = humantime::format_duration(backups.interval);
-        status_log.log(&format!("backs up to {} every {interval}", backups.url));
-    }
-    let mut stage = node.life_cycle().stage();
-    status_log.changed(&node);
-    check_certificates(&status_log, network_config);
-    supervisor::started();
+    let ports = Ports { listener, gateway };
+    let mut service = Service::start(&opened, &node, ports, &config, &backups).await?;
+    let tasks = std::mem::take(tasks);
+    let ending =
+        service.watch(&opened, tasks, &mut reload, shutdown, network_config.as_ref()).await;
+    service.end(ending, shutdown).await
+}
 
-    let mut events = Some(node.events());
-    let pause = node.status().poll_pause();
-    let mut tick = tokio::time::interval(POLL_INTERVAL.max(20 * pause));
-    let mut certificates_at = Instant::now();
-    // The application's tasks can start only once per process. With such tasks, exit and let the
-    // supervisor restart the program, instead of reopening the node.
-    let restart = match tasks.is_empty() {
-        true => Ok(None),
-        false => Err(Failure::data("a checkpoint is damaged; start the node again to replace it")),
-    };
-    let mut tasks = Tasks::new(std::mem::take(tasks));
-    let mut looked_at = Instant::now();
-    let (why, result) = loop {
-        tokio::select! {
-            why = shutdown.next() => break (why, Ok(Some(Exit::Done))),
-            cause = tasks.failure() => {
-                break ("a failed task", Err(Failure::service(format!("a task failed: {cause}"))));
-            }
-            _ = reload.recv() => {
-                if node.network_status().is_ok() {
-                    reload_certificates(&node, &status_log, network_config);
-                }
-                if !servers.is_empty() {
-                    reload_http(&node, &servers, &status_log);
-                }
-            }
-            () = next_events(&mut events, pause.saturating_sub(looked_at.elapsed())) => {}
-            () = node.life_cycle().until(move |now| *now != stage) => {}
-            _ = tick.tick() => {}
+/// Returns the settings that name the TLS files of the node, if it has any.
+fn certificate_files(config: &Config) -> Result<Option<NetworkConfig>, Failure> {
+    let network_config = match config.transport.kind.as_str() {
+        "quic" | "tcp" => Some(builtin::network(config).map_err(Failure::usage)?),
+        "none" => {
+            return Err(Failure::usage(
+                "transport.kind is none, so no client could reach the node; `quorate \
+                 init-cluster` writes a secret or a configuration for `quorate serve`, or set \
+                 transport.kind to \"quic\" or \"tcp\"",
+            ));
         }
-        (stage, looked_at) = (node.life_cycle().stage(), Instant::now());
-        let status = status_log.changed(&node);
-        match status.health {
-            Health::Faulted { cause } => {
+        _ => None,
+    };
+    // With a secret, the node has no certificate files, and renews by itself.
+    Ok(network_config.filter(|_| !config.cluster.has_secret()))
+}
+
+/// The ports that are bound, but not served yet.
+struct Ports {
+    listener: Option<http::Listener>,
+    gateway: Option<etcd::Gateway>,
+}
+
+/// An open node, with everything that runs beside it.
+struct Service<'a> {
+    node: &'a AnyNode,
+    servers: Vec<http::Server>,
+    schedule: Option<Schedule>,
+    tasks: Tasks,
+    status_log: StatusLog,
+}
+
+/// Why a service ends.
+enum Ending {
+    /// The node has faulted, so it cannot hand over its leadership.
+    Fault(Failure),
+    /// The node shuts down in order. `result` is that of [`serve`], unless closing fails.
+    Shutdown { why: &'static str, result: Result<Option<Exit>, Failure> },
+}
+
+impl<'a> Service<'a> {
+    /// Starts the servers and the backups, and logs them. Closes the node if one of them fails.
+    async fn start(
+        opened: &Opened,
+        node: &'a AnyNode,
+        Ports { listener, gateway }: Ports,
+        config: &Config,
+        backups: &BackupConfig,
+    ) -> Result<Self, Failure> {
+        let listens = match node.serve_clients().and_then(|()| node.network_status()) {
+            Ok(network) => format!("listens on {}", network.listens_on),
+            Err(_) => {
+                format!("has transport {}, which `--connect` cannot use", config.transport.kind)
+            }
+        };
+        let server = listener.map(|listener| match opened {
+            Opened::Standard(node) => listener.serve(Arc::clone(node)),
+            Opened::Custom(node) => listener.serve(Arc::clone(node)),
+        });
+        let server = match server.transpose() {
+            Ok(server) => server,
+            Err(error) => return Err(abandon(node, Failure::usage(error)).await),
+        };
+        let gateway = match gateway.map(|gateway| etcd::serve(gateway, opened)).transpose() {
+            Ok(gateway) => gateway,
+            Err(failure) => return Err(abandon(node, failure).await),
+        };
+        let schedule = match opened {
+            Opened::Standard(node) => Schedule::start(Arc::clone(node), backups),
+            Opened::Custom(node) => Schedule::start(Arc::clone(node), backups),
+        };
+        let schedule = match schedule {
+            Ok(schedule) => schedule,
+            Err(error) => return Err(abandon(node, backup::failure(error)).await),
+        };
+        let about = format!(
+            "driver {}, durability {}, data in {}",
+            config.driver.kind,
+            config.node.durability,
+            config.node.data_dir.display()
+        );
+        let status_log = StatusLog::new(node.status().node);
+        status_log.log(&format!("{listens}, {about}"));
+        if let Some(server) = &server {
+            status_log.log(&format!("serves {}", server.url()));
+        }
+        if let Some(gateway) = &gateway {
+            status_log.log(&format!("has the etcd API at {}", gateway.url()));
+        }
+        let servers: Vec<_> = server.into_iter().chain(gateway).collect();
+        if schedule.is_some() {
+            let interval = humantime::format_duration(backups.interval);
+            status_log.log(&format!("backs up to {} every {interval}", backups.url));
+        }
+        Ok(Self { node, servers, schedule, tasks: Tasks::new(Vec::new()), status_log })
+    }
+
+    /// Runs the application's `tasks`, logs changes, and reloads files, until the service must end.
+    async fn watch(
+        &mut self,
+        opened: &Opened,
+        tasks: Vec<Task>,
+        reload: &mut Signal,
+        shutdown: &mut ShutdownTrigger,
+        network_config: Option<&NetworkConfig>,
+    ) -> Ending {
+        let Self { node, ref servers, ref mut status_log, .. } = *self;
+        let mut stage = node.life_cycle().stage();
+        status_log.changed(node);
+        check_certificates(status_log, network_config);
+        supervisor::started();
+
+        let mut events = Some(node.events());
+        let pause = node.status().poll_pause();
+        let mut tick = tokio::time::interval(POLL_INTERVAL.max(20 * pause));
+        let mut certificates_at = Instant::now();
+        // The application's tasks can start only once per process. With such tasks, exit and let
+        // the supervisor restart the program, instead of reopening the node.
+        let restart = match tasks.is_empty() {
+            true => Ok(None),
+            false => {
+                Err(Failure::data("a checkpoint is damaged; start the node again to replace it"))
+            }
+        };
+        self.tasks = Tasks::new(tasks);
+        let mut looked_at = Instant::now();
+        let (why, result) = loop {
+            tokio::select! {
+                why = shutdown.next() => break (why, Ok(Some(Exit::Done))),
+                cause = self.tasks.failure() => {
+                    let failure = Failure::service(format!("a task failed: {cause}"));
+                    break ("a failed task", Err(failure));
+                }
+                _ = reload.recv() => {
+                    if node.network_status().is_ok() {
+                        reload_certificates(node, status_log, network_config);
+                    }
+                    if !servers.is_empty() {
+                        reload_http(node, servers, status_log);
+                    }
+                }
+                () = next_events(&mut events, pause.saturating_sub(looked_at.elapsed())) => {}
+                () = node.life_cycle().until(move |now| *now != stage) => {}
+                _ = tick.tick() => {}
+            }
+            (stage, looked_at) = (node.life_cycle().stage(), Instant::now());
+            let status = status_log.changed(node);
+            match status.health {
+                Health::Faulted { cause } => return Ending::Fault(Failure::service(cause)),
+                Health::Waiting { .. } => {}
+                _ => self.tasks.start(opened),
+            }
+            if !status.problems.is_empty() && node.metrics().damage.needs_restart {
+                break ("a damaged checkpoint, which the next start replaces", restart);
+            }
+            if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
+                certificates_at = Instant::now();
+                check_certificates(status_log, network_config);
+            }
+        };
+        Ending::Shutdown { why, result }
+    }
+
+    /// Stops everything, and closes the node. A signal or the deadline cuts a shutdown short.
+    async fn end(
+        self,
+        ending: Ending,
+        shutdown: &mut ShutdownTrigger,
+    ) -> Result<Option<Exit>, Failure> {
+        let Self { node, servers, schedule, tasks, status_log } = self;
+        let (why, result) = match ending {
+            Ending::Shutdown { why, result } => (why, result),
+            Ending::Fault(failure) => {
                 tasks.stop().await;
                 stop_backups(schedule).await;
                 close_http(servers).await;
-                return open::close(&node, Err(Failure::service(cause))).await.map(Some);
+                return Err(abandon(node, failure).await);
             }
-            Health::Waiting { .. } => {}
-            _ => tasks.start(&opened),
+        };
+        if !matches!(result, Ok(None)) {
+            supervisor::stopping();
         }
-        if !status.problems.is_empty() && node.metrics().damage.needs_restart {
-            break ("a damaged checkpoint, which the next start replaces", restart);
-        }
-        if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
-            certificates_at = Instant::now();
-            check_certificates(&status_log, network_config);
-        }
-    };
-    if !matches!(result, Ok(None)) {
-        supervisor::stopping();
-    }
-    status_log.log(&format!("shuts down because of {why}; another signal stops it immediately"));
-    tokio::select! {
-        ended = end(&node, tasks, servers, schedule, &status_log) => {
-            match (result, ended) {
-                // The damaged checkpoint can also fail to close.
-                (Ok(None), Err(failure)) => {
-                    status_log.log(&failure.message);
-                    Ok(None)
+        status_log
+            .log(&format!("shuts down because of {why}; another signal stops it immediately"));
+        tokio::select! {
+            ended = close(node, tasks, servers, schedule, &status_log) => {
+                match (result, ended) {
+                    // The damaged checkpoint can also fail to close.
+                    (Ok(None), Err(failure)) => {
+                        status_log.log(&failure.message);
+                        Ok(None)
+                    }
+                    (result, ended) => result.and_then(|exit| ended.map(|()| exit)),
                 }
-                (result, ended) => result.and_then(|exit| ended.map(|()| exit)),
             }
+            why = shutdown.next() => Err(Failure::service(format!(
+                "stopped immediately because of {why}; no accepted frame is lost"
+            ))),
+            () = tokio::time::sleep(CLOSE_TIMEOUT) => Err(Failure::service(format!(
+                "stopped without closing after {CLOSE_TIMEOUT:?}; no accepted frame is lost; check \
+                 whether the disk or a task hangs"
+            ))),
         }
-        why = shutdown.next() => Err(Failure::service(format!(
-            "stopped immediately because of {why}; no accepted frame is lost"
-        ))),
-        () = tokio::time::sleep(CLOSE_TIMEOUT) => Err(Failure::service(format!(
-            "stopped without closing after {CLOSE_TIMEOUT:?}; no accepted frame is lost; check \
-             whether the disk or a task hangs"
-        ))),
     }
+}
+
+/// Closes the node after `failure`, and returns that.
+async fn abandon(node: &AnyNode, failure: Failure) -> Failure {
+    // The first failure says more than a failure to close.
+    let _ = node.close().await;
+    failure
 }
 
 fn reload_certificates(node: &AnyNode, status_log: &StatusLog, network: Option<&NetworkConfig>) {
@@ -280,7 +366,7 @@ async fn stop_backups(schedule: Option<Schedule>) {
 }
 
 /// Closes the node, and logs which nodes took over its leadership.
-async fn end(
+async fn close(
     node: &AnyNode,
     tasks: Tasks,
     servers: Vec<http::Server>,

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate::access::{Policy, ROOT};
+use quorate::error::{ClientError, StatusError};
 use quorate::setup::files::SECRET_FILE;
-use quorate::tls::{CertificateInfo, Identity, Subject};
+use quorate::tls::{CertificateInfo, CredentialError, Identity, Subject};
 use quorate::{Client, ClientConfig, MemberChange, NodeId};
 use quorate_client::account::WRITE_LEASE;
 use quorate_transport_quic::{client_revocation, sha256_hex};
@@ -376,6 +377,26 @@ async fn remove(
     }
 }
 
+/// Why the keys may still be in use.
+#[derive(Debug, thiserror::Error)]
+enum InUseError {
+    #[error(transparent)]
+    Identity(#[from] CredentialError),
+    #[error("a member would be cut off ({0})")]
+    CutOff(Unreached),
+}
+
+/// Why a client that refuses the keys does not reach a member.
+#[derive(Debug, thiserror::Error)]
+enum Unreached {
+    #[error(transparent)]
+    Connect(ClientError),
+    #[error("this client has no address of {member}")]
+    NoAddress { member: NodeId },
+    #[error(transparent)]
+    Status(StatusError),
+}
+
 /// Waits until this client would accept each member, but `removed`, although `keys` are revoked.
 async fn wait_until_unused(
     client: &Client,
@@ -383,31 +404,33 @@ async fn wait_until_unused(
     keys: &[(String, String)],
     removed: Option<NodeId>,
     within: Duration,
-) -> Result<(), String> {
+) -> Result<(), InUseError> {
     let identity =
         Identity::load(&config.authority_file, &config.certificate_file, &config.key_file);
-    let identity = identity.map_err(|error| error.to_string())?;
-    let identity = identity.refusing(keys.iter().map(|(id, _)| id.clone()));
+    let identity = identity?.refusing(keys.iter().map(|(id, _)| id.clone()));
     let mut config = config.clone();
     config.connect_within = STATUS_TIMEOUT;
     let (began, mut has_told) = (Instant::now(), false);
     loop {
         let problem = match Client::connect_as(identity.clone(), config.clone()).await {
             Ok(strict) => {
-                let statuses = strict.statuses(STATUS_TIMEOUT).await;
+                let mut statuses = strict.statuses(STATUS_TIMEOUT).await;
                 strict.close().await;
                 let mut needed = member_ids(client).into_iter().filter(|it| Some(*it) != removed);
-                needed.find_map(|member| match statuses.iter().find(|(node, _)| *node == member) {
-                    Some((_, status)) => status.as_ref().err().cloned(),
-                    None => Some(format!("this client has no address of {member}")),
+                needed.find_map(|member| {
+                    match statuses.iter().position(|(node, _)| *node == member) {
+                        Some(at) if statuses[at].1.is_ok() => None,
+                        Some(at) => statuses.swap_remove(at).1.err().map(Unreached::Status),
+                        None => Some(Unreached::NoAddress { member }),
+                    }
                 })
             }
-            Err(error) => Some(error.to_string()),
+            Err(error) => Some(Unreached::Connect(error)),
         };
         match problem {
             None => return Ok(()),
             Some(problem) if began.elapsed() >= within => {
-                return Err(format!("a member would be cut off ({problem})"));
+                return Err(InUseError::CutOff(problem));
             }
             Some(problem) => {
                 if !std::mem::replace(&mut has_told, true) {

@@ -16,8 +16,8 @@ impl Location {
         Self { line, column: None }
     }
 
-    pub(super) fn problem(self, reason: impl Into<String>) -> BadLine {
-        BadLine { line: self.line, column: self.column, reason: reason.into() }
+    pub(super) fn problem(self, reason: impl ToString) -> BadLine {
+        BadLine { line: self.line, column: self.column, reason: reason.to_string() }
     }
 }
 

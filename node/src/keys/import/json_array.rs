@@ -124,7 +124,7 @@ fn located(error: &serde_json::Error, start: Location) -> BadLine {
 mod tests {
     use super::*;
 
-    fn split(text: &str) -> Result<Vec<String>, String> {
+    fn split(text: &str) -> Result<Vec<String>, BadLine> {
         let read = || {
             let (mut elements, mut found) = (Elements::new(text.as_bytes())?, Vec::new());
             while let Some((_, element)) = elements.next()? {
@@ -133,7 +133,7 @@ mod tests {
             Ok(found)
         };
         read().map_err(|error| match error {
-            Unreadable::Malformed(problem) => problem.to_string(),
+            Unreadable::Malformed(problem) => problem,
             Unreadable::Io(error) => panic!("{error}"),
         })
     }
@@ -157,7 +157,7 @@ mod tests {
             ("[{}]\n[{}]", "2:1: unexpected text after the end"),
             (&long, "1:2: the element is longer than"),
         ] {
-            let found = split(text).unwrap_err();
+            let found = split(text).unwrap_err().to_string();
             assert!(found.starts_with(problem), "{problem}: {found}");
         }
     }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::json_array::minified;
 use super::json_fields::Fields;
 use crate::cli::ImportArgs;
-use crate::keys::ndjson::{self, Line};
+use crate::keys::ndjson::{self, BadLine, Line};
 
 /// The columns of a file of operations. The first three are required.
 const OPERATION_COLUMNS: [&str; 6] = ["org", "ns", "key", "op", "text", "val"];
@@ -28,6 +28,41 @@ pub(super) enum Mapping {
     },
 }
 
+/// Why a record or a header does not fit the mapping.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MappingError {
+    #[error("expected a JSON object")]
+    NotObject,
+    /// The caller knows the place in the file, so the message has only the reason.
+    #[error("{}", json_reason(.0))]
+    Json(serde_json::Error),
+    #[error("{}", .0.reason)]
+    Operation(BadLine),
+    #[error("missing field `{name}`")]
+    MissingField { name: String },
+    #[error("the object has the field `{name}` twice")]
+    DuplicateField { name: String },
+    /// `inner` is the first field of the key, if that is an object.
+    #[error("the key `{key}` must be a string or a number{}", key_advice(.key, .inner.as_deref()))]
+    KeyType { key: String, inner: Option<String> },
+    #[error("the header has no column `{name}`, only {found:?}; {advice}")]
+    MissingColumn { name: String, found: String, advice: &'static str },
+    #[error("several columns match `{name}`; spell it as the header does")]
+    AmbiguousColumn { name: String },
+    #[error(
+        "the header has the column {name:?} twice; rename one with --header-line and --columns"
+    )]
+    DuplicateColumn { name: String },
+    #[error("unknown column {name:?}; expected {}; {advice}", OPERATION_COLUMNS.join(", "))]
+    UnknownColumn { name: String, advice: &'static str },
+}
+
+/// Suggests the field `inner` of the object `key` as the key.
+fn key_advice(key: &str, inner: Option<&str>) -> String {
+    let advice = inner.map(|name| format!("; try --key {:?}", format!("{key}.{name}")));
+    advice.unwrap_or_default().replace('"', "'")
+}
+
 impl Mapping {
     pub(super) fn of(arguments: &ImportArgs) -> Self {
         match (arguments.into.clone(), arguments.key.clone()) {
@@ -39,20 +74,20 @@ impl Mapping {
     }
 
     /// Converts a JSON text.
-    pub(super) fn object(&self, json: &[u8]) -> Result<Line, String> {
+    pub(super) fn object(&self, json: &[u8]) -> Result<Line, MappingError> {
         if !json.trim_ascii_start().starts_with(b"{") {
-            return Err("expected a JSON object".into());
+            return Err(MappingError::NotObject);
         }
         let Self::Records { shard, key, value } = self else {
-            return ndjson::parse(json, 0).map_err(|bad| bad.reason);
+            return ndjson::parse(json, 0).map_err(MappingError::Operation);
         };
-        let fields: Fields<'_> = serde_json::from_slice(json).map_err(|it| json_reason(&it))?;
+        let fields: Fields<'_> = serde_json::from_slice(json).map_err(MappingError::Json)?;
         let field = |name: &String| match fields.find(name)[..] {
-            [] => Err(format!("missing field `{name}`")),
+            [] => Err(MappingError::MissingField { name: name.clone() }),
             [raw] => Ok(raw),
-            _ => Err(format!("the object has the field `{name}` twice")),
+            _ => Err(MappingError::DuplicateField { name: name.clone() }),
         };
-        let text = |raw: &str| serde_json::from_str::<String>(raw).map_err(|it| json_reason(&it));
+        let text = |raw: &str| serde_json::from_str::<String>(raw).map_err(MappingError::Json);
         let key = match field(key)? {
             raw if raw.starts_with('"') => text(raw)?,
             raw if raw.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => {
@@ -62,10 +97,8 @@ impl Mapping {
                 let inner = serde_json::from_str(raw)
                     .ok()
                     .and_then(|it: Fields<'_>| it.0.into_iter().next());
-                let advice =
-                    inner.map(|(name, _)| format!("; try --key {:?}", format!("{key}.{name}")));
-                let advice = advice.unwrap_or_default().replace('"', "'");
-                return Err(format!("the key `{key}` must be a string or a number{advice}"));
+                let inner = inner.map(|(name, _)| name);
+                return Err(MappingError::KeyType { key: key.clone(), inner });
             }
         };
         let value = match value.as_ref().map(field).transpose()? {
@@ -96,7 +129,7 @@ impl Mapping {
     }
 
     /// Checks the header of a CSV file, and returns the names of its columns.
-    pub(super) fn columns(&self, header: &[String]) -> Result<Vec<String>, String> {
+    pub(super) fn columns(&self, header: &[String]) -> Result<Vec<String>, MappingError> {
         let mut names: Vec<_> = header.iter().map(|name| name.trim().to_owned()).collect();
         let (required, mut advice) =
             (self.required(), "check --key and --value, or pass --columns");
@@ -106,33 +139,29 @@ impl Mapping {
         }
         if let Some(missing) = required.iter().find(|name| position(&names, name).is_none()) {
             let found: String = names.join(", ").chars().take(200).collect();
-            return Err(format!("the header has no column `{missing}`, only {found:?}; {advice}"));
+            return Err(MappingError::MissingColumn { name: (*missing).into(), found, advice });
         }
         let is_unclear = |name: &&&str| {
             !names.iter().any(|it| it == **name)
                 && names.iter().filter(|it| is_alike(it, name)).count() > 1
         };
         if let Some(name) = required.iter().find(is_unclear) {
-            return Err(format!("several columns match `{name}`; spell it as the header does"));
+            return Err(MappingError::AmbiguousColumn { name: (*name).into() });
         }
         let mut seen = BTreeSet::new();
         for name in names.iter().filter(|name| !name.is_empty()) {
             if !seen.insert(name) {
-                return Err(format!(
-                    "the header has the column {name:?} twice; rename one with --header-line and \
-                     --columns"
-                ));
+                return Err(MappingError::DuplicateColumn { name: name.clone() });
             }
             if matches!(self, Self::Operations) && !OPERATION_COLUMNS.contains(&name.as_str()) {
-                let expected = OPERATION_COLUMNS.join(", ");
-                return Err(format!("unknown column {name:?}; expected {expected}; {advice}"));
+                return Err(MappingError::UnknownColumn { name: name.clone(), advice });
             }
         }
         Ok(names)
     }
 
     /// Converts a row of a CSV file, which has a field for each named column.
-    pub(super) fn row(&self, columns: &[String], fields: &[String]) -> Result<Line, String> {
+    pub(super) fn row(&self, columns: &[String], fields: &[String]) -> Result<Line, MappingError> {
         let field = |name: &str| position(columns, name).map(|at| fields[at].as_str());
         let Self::Records { shard, key, value } = self else {
             return self.object(operation(field).to_string().as_bytes());
@@ -188,12 +217,12 @@ mod tests {
         Mapping::Records { shard, key: "id".into(), value: value.map(String::from) }
     }
 
-    fn shown(line: Result<Line, String>) -> String {
+    fn shown(line: Result<Line, MappingError>) -> String {
         let text = |line: Line| match line.value {
             Some(value) => format!("{}={}", line.key, String::from_utf8(value).unwrap()),
             None => format!("del {}", line.key),
         };
-        line.map_or_else(|reason| reason, text)
+        line.map_or_else(|error| error.to_string(), text)
     }
 
     fn row(mapping: &Mapping, header: &str, row: &str) -> String {

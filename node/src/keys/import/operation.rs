@@ -3,29 +3,36 @@
 use quorate::access::DenialKind;
 use quorate::kv::Op;
 use quorate::limits::FRAME_BYTES_MAX;
+use quorate::shard::Refusal;
 use quorate::{Bytes, Reply, kv};
 
 use crate::exit::denial;
 use crate::keys::ndjson::Line;
+
+/// Why a line has no frame.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OperationError {
+    #[error("{0}")]
+    Invalid(Refusal),
+    #[error("its frame would have {bytes} bytes, at most {FRAME_BYTES_MAX} are allowed")]
+    TooLarge { bytes: usize },
+}
 
 /// Returns the frame payload for a line.
 ///
 /// # Errors
 ///
 /// The operation is invalid in any state, or does not fit into a frame.
-pub(crate) fn encode(line: &Line) -> Result<Bytes, String> {
+pub(crate) fn encode(line: &Line) -> Result<Bytes, OperationError> {
     let key = line.key.as_bytes();
     let op = match &line.value {
         Some(value) => Op::put(key, value),
         None => Op::delete(key),
     };
-    op.check().map_err(|refusal| refusal.to_string())?;
+    op.check().map_err(OperationError::Invalid)?;
     let payload = op.encode();
     if payload.len() > FRAME_BYTES_MAX {
-        return Err(format!(
-            "its frame would have {} bytes, at most {FRAME_BYTES_MAX} are allowed",
-            payload.len()
-        ));
+        return Err(OperationError::TooLarge { bytes: payload.len() });
     }
     Ok(payload)
 }

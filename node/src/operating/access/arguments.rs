@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quorate::ShardKey;
 use quorate::access::{Limit, Pattern, Policy, PolicyError, Right};
-use quorate::certificate::{PublicKey, Scheme};
+use quorate::certificate::{Malformed, PublicKey, Scheme};
 
 pub(crate) const ACCESS_HELP: &str = "\
 Examples:
@@ -180,8 +180,17 @@ impl Amounts {
     }
 }
 
-fn public_key(text: &str) -> Result<PublicKey, String> {
-    let key = PublicKey::try_from(text.to_owned())?;
-    key.check_usable().map_err(|error| error.to_string())?;
+/// Why a text is not the public key of a principal.
+#[derive(Debug, thiserror::Error)]
+enum PublicKeyError {
+    #[error("{0}")]
+    Syntax(<PublicKey as TryFrom<String>>::Error),
+    #[error(transparent)]
+    Unusable(#[from] Malformed),
+}
+
+fn public_key(text: &str) -> Result<PublicKey, PublicKeyError> {
+    let key = PublicKey::try_from(text.to_owned()).map_err(PublicKeyError::Syntax)?;
+    key.check_usable()?;
     Ok(key)
 }

@@ -105,9 +105,13 @@ pub(crate) struct RestoreArgs {
     pub(crate) jump: JumpArgs,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("expected UTC, as in 2027-03-01T14:30:00Z")]
+struct NotUtc;
+
 /// Requires the `Z`, so that no local time is mistaken for UTC.
-fn parse_moment(text: &str) -> Result<SystemTime, String> {
-    humantime::parse_rfc3339(text).map_err(|_| "expected UTC, as in 2027-03-01T14:30:00Z".into())
+fn parse_moment(text: &str) -> Result<SystemTime, NotUtc> {
+    humantime::parse_rfc3339(text).map_err(|_| NotUtc)
 }
 
 #[derive(Debug, Args)]
