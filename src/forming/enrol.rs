@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_driver_raft::forming::{Enrolment, Introduction, Newcomer};
+use quorate_driver_raft::forming::{Enrolment, Newcomer};
 use quorate_host::DamagedNode;
 use quorate_replicator::support::Backoff;
 use quorate_replicator::{Bytes, NodeId};
