@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::parse_error::ParseError;
+
 /// The kind of faults that the validators tolerate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -73,13 +75,13 @@ impl fmt::Display for FaultModel {
 }
 
 impl FromStr for FaultModel {
-    type Err = String;
+    type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         [Self::Byzantine, Self::Crash]
             .into_iter()
             .find(|model| model.name() == text)
-            .ok_or_else(|| format!("unknown fault model {text:?}; expected `byzantine` or `crash`"))
+            .ok_or_else(|| ParseError::UnknownFaultModel(text.into()))
     }
 }
 

@@ -277,27 +277,37 @@ const fn rotate_every() -> NonZeroU64 {
     ROTATE_EVERY
 }
 
+/// Why the fields of a file do not form a genesis.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error("cluster must have 32 lower-case hexadecimal digits")]
+    Cluster,
+    #[error(transparent)]
+    Validators(#[from] ValidatorSetError),
+    #[error(
+        "format {format} is not {version}, the format required for rotate_every = {rotate_every} \
+         and signed_frames = {signed_frames}"
+    )]
+    Format { format: u8, version: u8, rotate_every: NonZeroU64, signed_frames: bool },
+}
+
 impl TryFrom<File> for Genesis {
-    type Error = String;
+    type Error = FileError;
 
     fn try_from(file: File) -> Result<Self, Self::Error> {
         let cluster = HEXLOWER
             .decode(&file.cluster.as_bytes())
             .ok()
             .and_then(|bytes| <[u8; 16]>::try_from(bytes).ok())
-            .ok_or("cluster must have 32 lower-case hexadecimal digits")?;
+            .ok_or(FileError::Cluster)?;
         let drift = file.log_time_drift_max_ms;
-        let genesis = Self::new(cluster, file.fault_model, file.scheme, drift, file.validators)
-            .map_err(|error| error.to_string())?;
+        let genesis = Self::new(cluster, file.fault_model, file.scheme, drift, file.validators)?;
         let (rotate_every, signed_frames) = (file.rotate_every, file.signed_frames);
         let genesis = Self { rotate_every, signed_frames, ..genesis };
         let version = genesis.version();
         if file.format != version {
             let format = file.format;
-            return Err(format!(
-                "format {format} is not {version}, the format required for rotate_every = \
-                 {rotate_every} and signed_frames = {signed_frames}"
-            ));
+            return Err(FileError::Format { format, version, rotate_every, signed_frames });
         }
         Ok(genesis)
     }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{Malformed, Reader, Writer, hash};
 use crate::curve;
+use crate::parse_error::ParseError;
 use crate::scheme::{
     ED25519_KEY_BYTES, ED25519_SIGNATURE_BYTES, ML_DSA_65_SIGNATURE_BYTES, Scheme,
 };
@@ -140,7 +141,8 @@ impl SigningKey {
             return Err(wrong("expected a validator key file; a TLS key cannot be used here"));
         };
         let (scheme, digits) = line.split_once(':').ok_or_else(|| wrong("it has no scheme"))?;
-        let scheme: Scheme = scheme.parse().map_err(|problem: String| wrong(&problem))?;
+        let scheme: Scheme =
+            scheme.parse().map_err(|error: ParseError| wrong(&error.to_string()))?;
         let secret = HEXLOWER.decode(digits.as_bytes()).ok().ok_or_else(|| {
             wrong("the secret must be an even number of lower-case hexadecimal digits")
         })?;
@@ -314,18 +316,13 @@ impl From<PublicKey> for String {
 }
 
 impl TryFrom<String> for PublicKey {
-    type Error = String;
+    type Error = ParseError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let (scheme, digits) = text
-            .split_once(':')
-            .ok_or("expected a key of the form SCHEME:HEX, as in ed25519:0a1b...")?;
+        let (scheme, digits) = text.split_once(':').ok_or(ParseError::KeyWithoutScheme)?;
         let scheme: Scheme = scheme.parse()?;
-        let bytes = HEXLOWER
-            .decode(digits.as_bytes())
-            .ok()
-            .ok_or("expected pairs of lower-case hexadecimal digits after the scheme of the key")?;
-        Self::from_bytes(scheme, &bytes).map_err(|error| error.to_string())
+        let bytes = HEXLOWER.decode(digits.as_bytes()).ok().ok_or(ParseError::KeyNotHexadecimal)?;
+        Ok(Self::from_bytes(scheme, &bytes)?)
     }
 }
 
@@ -473,7 +470,7 @@ mod tests {
             ("ed25519:0G", "hexadecimal"),
             ("ed25519:00", "have 32 bytes, not 1"),
         ] {
-            let problem = PublicKey::try_from(text.to_owned()).unwrap_err();
+            let problem = PublicKey::try_from(text.to_owned()).unwrap_err().to_string();
             assert!(problem.contains(word), "{text}: {problem}");
         }
     }

@@ -58,6 +58,7 @@ mod genesis;
 mod header;
 mod history_file;
 mod key;
+mod parse_error;
 mod proof;
 mod scheme;
 #[cfg(test)]
@@ -93,6 +94,7 @@ pub use genesis::{ChainId, Genesis};
 pub use header::{BodyKind, HEADER_BYTES, Header, ValueId};
 pub use history_file::{HistoryFileError, HistoryWriter, RECORD_BYTES_MAX, audit_history};
 pub use key::{PublicKey, SIGNATURE_BYTES_MAX, Signature, SigningError, SigningKey};
+pub use parse_error::ParseError;
 pub use proof::{DecidedFrame, PROOF_BYTES_MAX, PROOF_MAGIC, ProofError, VerifiedProof};
 pub use scheme::Scheme;
 pub use tip::Tip;

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::parse_error::ParseError;
+
 /// A signature scheme. All validators of an epoch use the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -77,14 +79,13 @@ impl fmt::Display for Scheme {
 }
 
 impl FromStr for Scheme {
-    type Err = String;
+    type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::ALL.into_iter().find(|scheme| scheme.name() == text).ok_or_else(|| {
-            format!(
-                "unknown signature scheme {text:?}; expected `ed25519`, `ml-dsa-65` or `hybrid`"
-            )
-        })
+        Self::ALL
+            .into_iter()
+            .find(|scheme| scheme.name() == text)
+            .ok_or_else(|| ParseError::UnknownScheme(text.into()))
     }
 }
 
@@ -105,7 +106,7 @@ mod tests {
             let file: File = toml::from_str(&format!("scheme = \"{scheme}\"")).unwrap();
             assert_eq!(file.scheme, scheme);
         }
-        assert!("rsa".parse::<Scheme>().unwrap_err().contains("hybrid"));
+        assert!("rsa".parse::<Scheme>().unwrap_err().to_string().contains("hybrid"));
         assert_eq!(Scheme::from_code(0), None);
     }
 }

@@ -7,6 +7,7 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use crate::header::ValueId;
+use crate::parse_error::ParseError;
 
 /// A height and its header id, which identify the whole history up to that height.
 ///
@@ -28,26 +29,21 @@ impl fmt::Display for Tip {
 }
 
 impl FromStr for Tip {
-    type Err = String;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let parsed = text.split_once(':').and_then(|(height, digits)| {
             let height = height.parse().ok().filter(|height| *height > 0)?;
             Some(Self { height, id: HEXLOWER.decode(digits.as_bytes()).ok()?.try_into().ok()? })
         });
-        parsed.ok_or_else(|| {
-            format!(
-                "invalid tip {text:?}; write HEIGHT:HASH as an audit prints it, with 64 \
-                 hexadecimal digits"
-            )
-        })
+        parsed.ok_or_else(|| ParseError::InvalidTip(text.into()))
     }
 }
 
 impl TryFrom<String> for Tip {
-    type Error = String;
+    type Error = ParseError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, ParseError> {
         text.parse()
     }
 }
@@ -69,7 +65,7 @@ mod tests {
         assert_eq!(text.parse(), Ok(tip));
         for wrong in ["", "812", "0:ab", &text[..text.len() - 1], &text.to_uppercase(), &text[3..]]
         {
-            let problem = wrong.parse::<Tip>().unwrap_err();
+            let problem = wrong.parse::<Tip>().unwrap_err().to_string();
             assert!(problem.contains("write HEIGHT:HASH"), "{problem}");
         }
     }

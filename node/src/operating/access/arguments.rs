@@ -181,7 +181,7 @@ impl Amounts {
 }
 
 fn public_key(text: &str) -> Result<PublicKey, String> {
-    let key = PublicKey::try_from(text.to_owned())?;
+    let key = PublicKey::try_from(text.to_owned()).map_err(|error| error.to_string())?;
     key.check_usable().map_err(|error| error.to_string())?;
     Ok(key)
 }

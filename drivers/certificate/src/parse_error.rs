@@ -1,0 +1,29 @@
+//! The error for the text forms of tips, keys and names.
+
+use crate::codec::Malformed;
+
+/// Why a text is not a tip, a fault model, a signature scheme or a public key.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ParseError {
+    /// This text is not a tip.
+    #[error(
+        "invalid tip {0:?}; write HEIGHT:HASH as an audit prints it, with 64 hexadecimal digits"
+    )]
+    InvalidTip(String),
+    /// No fault model has this name.
+    #[error("unknown fault model {0:?}; expected `byzantine` or `crash`")]
+    UnknownFaultModel(String),
+    /// No signature scheme has this name.
+    #[error("unknown signature scheme {0:?}; expected `ed25519`, `ml-dsa-65` or `hybrid`")]
+    UnknownScheme(String),
+    /// The key does not begin with a scheme.
+    #[error("expected a key of the form SCHEME:HEX, as in ed25519:0a1b...")]
+    KeyWithoutScheme,
+    /// The key is not in hexadecimal.
+    #[error("expected pairs of lower-case hexadecimal digits after the scheme of the key")]
+    KeyNotHexadecimal,
+    /// The bytes are not a key of their scheme.
+    #[error(transparent)]
+    InvalidKey(#[from] Malformed),
+}
