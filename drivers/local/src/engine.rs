@@ -49,7 +49,8 @@ impl EngineDriver for Local {
                 opening.members.len()
             ));
         }
-        Ok(Box::new(LocalEngine::open(config.batches_in_flight, opening, out)?))
+        let engine = LocalEngine::open(config.batches_in_flight, opening, out);
+        Ok(Box::new(engine.map_err(|error| error.to_string())?))
     }
 
     /// The engine needs only the index to start, so a driver switch writes no extra state.
@@ -71,19 +72,27 @@ pub struct LocalEngine {
     in_flight: VecDeque<(Seq, Index)>,
 }
 
+/// A stored entry that does not continue the log of this driver.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "unexpected log entry at index {index} ({tag:?}) after index {last}: the log belongs to \
+     another driver, or an entry is missing; run `quorate verify`"
+)]
+struct UnexpectedEntry {
+    index: Index,
+    tag: Tag,
+    last: Index,
+}
+
 impl LocalEngine {
-    fn open(window: u32, opening: Opening, out: &mut Output) -> Result<Self, String> {
+    fn open(window: u32, opening: Opening, out: &mut Output) -> Result<Self, UnexpectedEntry> {
         let mut last = opening.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
         for entry in opening.log.entries {
             if entry.index <= last {
                 continue;
             }
             if entry.index != last + 1 || entry.tag != Tag::ZERO {
-                return Err(format!(
-                    "unexpected log entry at index {} ({:?}) after index {last}: the log belongs \
-                     to another driver, or an entry is missing; run `quorate verify`",
-                    entry.index, entry.tag
-                ));
+                return Err(UnexpectedEntry { index: entry.index, tag: entry.tag, last });
             }
             last = entry.index;
             out.deliveries.push(delivery(0, entry));

@@ -68,42 +68,55 @@ impl Default for RaftConfig {
     }
 }
 
+/// A setting that is out of range.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("election_timeout = {value:?} is not between {shortest:?} and {longest:?}")]
+    ElectionTimeout { value: Duration, shortest: Duration, longest: Duration },
+    #[error(
+        "heartbeat_interval = {value:?} is not between 1 ms and a third of election_timeout = \
+         {election_timeout:?}"
+    )]
+    HeartbeatInterval { value: Duration, election_timeout: Duration },
+    #[error("batches_in_flight = {0} is not between 1 and 64")]
+    BatchesInFlight(u32),
+    #[error("inflight_bytes = {value} is less than append_bytes_max = {append_bytes_max}")]
+    InflightBytes { value: usize, append_bytes_max: usize },
+    #[error("append_bytes_max = {0} is not between 1024 and {APPEND_BYTES_MAX}")]
+    AppendBytesMax(usize),
+}
+
 impl RaftConfig {
     /// Validates the settings, and returns the timing in ticks.
-    pub(crate) fn check(&self) -> Result<Timing, String> {
-        let Self { election_timeout, heartbeat_interval, .. } = self;
+    pub(crate) fn check(&self) -> Result<Timing, ConfigError> {
+        let Self { election_timeout, heartbeat_interval, .. } = *self;
         let (shortest, longest) = (Duration::from_millis(20), Duration::from_secs(60));
-        if !(shortest..=longest).contains(election_timeout) {
-            return Err(format!(
-                "election_timeout = {election_timeout:?} is not between {shortest:?} and \
-                 {longest:?}"
-            ));
+        if !(shortest..=longest).contains(&election_timeout) {
+            return Err(ConfigError::ElectionTimeout {
+                value: election_timeout,
+                shortest,
+                longest,
+            });
         }
-        if heartbeat_interval.is_zero() || *heartbeat_interval > *election_timeout / 3 {
-            return Err(format!(
-                "heartbeat_interval = {heartbeat_interval:?} is not between 1 ms and a third of \
-                 election_timeout = {election_timeout:?}"
-            ));
+        if heartbeat_interval.is_zero() || heartbeat_interval > election_timeout / 3 {
+            return Err(ConfigError::HeartbeatInterval {
+                value: heartbeat_interval,
+                election_timeout,
+            });
         }
         if !(1..=64).contains(&self.batches_in_flight) {
-            return Err(format!(
-                "batches_in_flight = {} is not between 1 and 64",
-                self.batches_in_flight
-            ));
+            return Err(ConfigError::BatchesInFlight(self.batches_in_flight));
         }
         if self.inflight_bytes < self.append_bytes_max {
-            return Err(format!(
-                "inflight_bytes = {} is less than append_bytes_max = {}",
-                self.inflight_bytes, self.append_bytes_max
-            ));
+            return Err(ConfigError::InflightBytes {
+                value: self.inflight_bytes,
+                append_bytes_max: self.append_bytes_max,
+            });
         }
         if !(1 << 10..=APPEND_BYTES_MAX).contains(&self.append_bytes_max) {
-            return Err(format!(
-                "append_bytes_max = {} is not between 1024 and {APPEND_BYTES_MAX}",
-                self.append_bytes_max
-            ));
+            return Err(ConfigError::AppendBytesMax(self.append_bytes_max));
         }
-        Ok(Timing::new(*election_timeout, *heartbeat_interval))
+        Ok(Timing::new(election_timeout, heartbeat_interval))
     }
 }
 

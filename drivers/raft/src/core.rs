@@ -20,6 +20,7 @@ mod conf;
 mod election_timer;
 mod elections;
 mod entries;
+mod error;
 mod fetches;
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -46,6 +47,7 @@ use self::commit_notices::CommitNotices;
 use self::conf::conf_state;
 use self::election_timer::ElectionTimer;
 use self::entries::{committed_on_disk, core_entries, covered_entries};
+pub(crate) use self::error::CoreError;
 use self::fetches::Fetches;
 pub(crate) use self::messages::{Summary, is_pre_vote_request, is_urgent, summarize};
 #[cfg(test)]
@@ -174,7 +176,7 @@ impl Core {
         config: &RaftConfig,
         timing: Timing,
         init: CoreInit,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, CoreError> {
         let CoreInit { mut record, base, mark, first, mut entries, seed } = init;
         let id = record.identity.as_ref().map_or(0, |identity| identity.raft_id);
         let covered = entries.drain(..entries.partition_point(|entry| entry.index <= base));
@@ -182,12 +184,7 @@ impl Core {
         let entries = core_entries(base, mark.term, entries)?;
         let last = base + entries.len() as u64;
         if record.commit > last {
-            return Err(format!(
-                "the log ends at index {last}, but the commit index is {}, so committed entries \
-                 are lost; run `quorate verify`; if the disk lost them, remove this node and add \
-                 it again with an empty directory",
-                record.commit
-            ));
+            return Err(CoreError::CommittedEntriesLost { last, commit: record.commit });
         }
         record.commit = committed_on_disk(id, &record, base, &mark.members, &entries);
         let last_term = entries.last().map_or(mark.term, |entry| entry.term);
@@ -373,7 +370,7 @@ fn raw_node(
     append_bytes_max: usize,
     applied: Index,
     store: Store,
-) -> Result<RawNode<Store>, String> {
+) -> Result<RawNode<Store>, CoreError> {
     let check_quorum = true;
     planted!(DeafLeads, check_quorum = false);
     let config = Config {
@@ -391,8 +388,7 @@ fn raw_node(
         ..Config::default()
     };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let mut raw = RawNode::new(&config, store, &logger)
-        .map_err(|problem| format!("cannot start the Raft core: {problem}"))?;
+    let mut raw = RawNode::new(&config, store, &logger).map_err(Box::new)?;
     // Only a leader needs these buffers, and it allocates new ones.
     raw.raft.maybe_free_inflight_buffers();
     Ok(raw)

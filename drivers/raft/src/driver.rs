@@ -21,7 +21,7 @@ impl EngineDriver for RaftDriver {
     type Config = RaftConfig;
 
     fn check(&self, config: &RaftConfig) -> Result<(), String> {
-        config.check().map(drop)
+        config.check().map(drop).map_err(|error| error.to_string())
     }
 
     fn open(
@@ -30,15 +30,15 @@ impl EngineDriver for RaftDriver {
         opening: Opening,
         out: &mut Output,
     ) -> Result<Box<dyn Engine>, String> {
-        Ok(Box::new(RaftEngine::open(config, opening, out)?))
+        Ok(Box::new(RaftEngine::open(config, opening, out).map_err(|error| error.to_string())?))
     }
 
     fn take_for_decided(&self, _node: NodeId, log: &mut Recovered) -> Result<(), String> {
-        switch::commit_whole_log(log)
+        switch::commit_whole_log(log).map_err(|error| error.to_string())
     }
 
     fn inherit(&self, config: &RaftConfig, inherited: &Inherited) -> Result<Founding, String> {
-        config.check()?;
+        self.check(config)?;
         Ok(switch::found_group(inherited))
     }
 }

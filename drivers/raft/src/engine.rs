@@ -22,6 +22,7 @@ use crate::config::RaftConfig;
 use crate::core::{Turn, is_pre_vote_request, read_message};
 use crate::errors::refused;
 use crate::failover::Failover;
+use crate::fault::Fault;
 use crate::head::{Envelope, Head};
 use crate::hello::Hello;
 use crate::identity::{HelloSender, LocalNode, Participation, ParticipationState};
@@ -57,7 +58,7 @@ pub struct RaftEngine {
     /// Whether all calls so far have had their output. The host settles several times per turn.
     is_settled: bool,
     /// A fatal error, held until the end of the turn.
-    fault: Option<String>,
+    fault: Option<Fault>,
 }
 
 impl RaftEngine {
@@ -65,8 +66,8 @@ impl RaftEngine {
         config: &RaftConfig,
         opening: Opening,
         out: &mut Output,
-    ) -> Result<Self, String> {
-        let timing = config.check()?;
+    ) -> Result<Self, Fault> {
+        let timing = config.check().map_err(Box::new)?;
         let mut random = fastrand::Rng::with_seed(opening.seed);
         let Opening { node, incarnation, members, checkpoint, log, .. } = opening;
         planted!(WipedRejoins, incarnation = [node.number() as u8; 16]);
@@ -106,7 +107,7 @@ impl RaftEngine {
     }
 
     /// Routes one input. Returns an error only for a fatal fault.
-    fn handle(&mut self, input: Input, out: &mut Output) -> Result<(), String> {
+    fn handle(&mut self, input: Input, out: &mut Output) -> Result<(), Fault> {
         if matches!(input, Input::Read(_) | Input::Admin { .. } | Input::Waiting) {
             self.wake(out);
         }
@@ -178,7 +179,7 @@ impl RaftEngine {
     fn end_turn(&mut self, out: &mut Output) {
         self.is_settled = false;
         if let Some(fault) = self.fault.take() {
-            out.fault = Some(fault);
+            out.fault = Some(fault.to_string());
         }
         let Some(core) = self.participation.core_mut() else { return self.reads.fail_all(out) };
         let turn = &mut self.turn;
@@ -212,7 +213,7 @@ impl RaftEngine {
         }
     }
 
-    fn receive(&mut self, from: NodeId, message: Message, out: &mut Output) -> Result<(), String> {
+    fn receive(&mut self, from: NodeId, message: Message, out: &mut Output) -> Result<(), Fault> {
         match Head::read(&message.head) {
             Ok(Head::Hello(hello)) if message.bodies.is_empty() => {
                 self.receive_hello(from, &hello, out)
@@ -242,7 +243,7 @@ impl RaftEngine {
         from: NodeId,
         hello: &Hello,
         out: &mut Output,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fault> {
         let Some(core) = self.participation.core_mut() else {
             return self.participation.receive_hello(from, hello, &self.hellos, out);
         };
@@ -270,7 +271,7 @@ impl RaftEngine {
         mut reader: Reader<'_>,
         bodies: Vec<Bytes>,
         out: &mut Output,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fault> {
         let Some(core) = self.participation.core_mut() else { return Ok(()) };
         let mut bodies = bodies.into_iter();
         for _ in 0..count {
@@ -300,7 +301,7 @@ impl RaftEngine {
         envelope: &Envelope,
         snapshot: StagedSnapshot,
         out: &mut Output,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fault> {
         if self.admit(from, envelope, out)?
             && let Some(core) = self.participation.core_mut()
         {
@@ -317,7 +318,7 @@ impl RaftEngine {
         from: NodeId,
         envelope: &Envelope,
         out: &mut Output,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Fault> {
         self.participation.join_if_added(from, envelope, &mut self.hellos, out)?;
         let Some(core) = self.participation.core() else { return Ok(false) };
         let sender = self.peers.check_sender(core, from, envelope, self.now);
@@ -482,7 +483,8 @@ impl Engine for RaftEngine {
     }
 
     fn request_snapshot(&mut self) -> Result<(), String> {
-        self.participation.core_mut().ok_or("this node is not a member")?.lose_state()
+        let core = self.participation.core_mut().ok_or("this node is not a member")?;
+        core.lose_state().map_err(|error| error.to_string())
     }
 
     fn postpone_snapshot(&mut self) {
@@ -493,5 +495,6 @@ impl Engine for RaftEngine {
 
     fn knows_all(&self) -> Result<(), String> {
         switch::check_has_all_commits(self.node, self.participation.core())
+            .map_err(|error| error.to_string())
     }
 }

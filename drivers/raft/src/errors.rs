@@ -1,5 +1,7 @@
 //! Building blocks of the errors and messages that operators see.
 
+use std::fmt;
+
 use quorate_replicator::{AdminError, NodeId};
 
 /// Returns the error for an admin request that had no effect.
@@ -12,12 +14,27 @@ pub(crate) fn unfinished(reason: impl Into<String>) -> AdminError {
     AdminError::Unfinished { reason: reason.into() }
 }
 
-/// Returns the error message for stored data that this driver did not write.
-pub(crate) fn unreadable(what: &str) -> String {
-    format!(
-        "the {what} was not written by the raft driver; if another driver was used before, \
-         convert the data with `quorate driver switch`"
-    )
+/// Stored data that this driver did not write.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unreadable {
+    Checkpoint,
+    Log,
+    State,
+}
+
+impl fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = match self {
+            Self::Checkpoint => "checkpoint",
+            Self::Log => "log",
+            Self::State => "state in the log",
+        };
+        write!(
+            f,
+            "the {what} was not written by the raft driver; if another driver was used before, \
+             convert the data with `quorate driver switch`"
+        )
+    }
 }
 
 /// Formats a list of nodes, such as "n1, n2 and n3".

@@ -34,6 +34,7 @@ mod driver;
 mod engine;
 mod errors;
 mod failover;
+mod fault;
 pub mod forming;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

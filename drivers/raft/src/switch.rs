@@ -4,7 +4,7 @@ use quorate_driver_api::{Founding, Inherited, Recovered};
 use quorate_replicator::NodeId;
 
 use crate::core::Core;
-use crate::errors::{format_nodes, unreadable};
+use crate::errors::{Unreadable, format_nodes};
 use crate::membership::{Mark, Members, RaftId};
 use crate::state_record::{Identity, StateRecord};
 
@@ -31,9 +31,9 @@ pub(crate) fn found_group(inherited: &Inherited) -> Founding {
 
 /// Marks the whole log as committed. The commit index is written lazily, so acknowledged entries
 /// may lie beyond it.
-pub(crate) fn commit_whole_log(log: &mut Recovered) -> Result<(), String> {
+pub(crate) fn commit_whole_log(log: &mut Recovered) -> Result<(), Unreadable> {
     let Some(state) = &log.state else { return Ok(()) };
-    let mut record = StateRecord::decode(state).map_err(|_| unreadable("state in the log"))?;
+    let mut record = StateRecord::decode(state).map_err(|_| Unreadable::State)?;
     let last = log.entries.last().map_or(0, |entry| entry.index);
     record.commit = record.commit.max(last);
     log.state = Some(record.encode());
@@ -41,33 +41,59 @@ pub(crate) fn commit_whole_log(log: &mut Recovered) -> Result<(), String> {
 }
 
 /// Checks that this node has all committed entries. Only a sole voter can know that offline.
-pub(crate) fn check_has_all_commits(node: NodeId, core: Option<&Core>) -> Result<(), String> {
+pub(crate) fn check_has_all_commits(
+    node: NodeId,
+    core: Option<&Core>,
+) -> Result<(), MayLackCommits> {
     let Some(core) = core else {
-        return Err(format!(
-            "{node} is not a member of the group, so it has none of its data; switch the driver on \
-             a member instead"
-        ));
+        return Err(MayLackCommits::NotMember { node });
     };
     let members = core.members();
     if members.is_sole_voter(core.id()) && core.committed() == core.last_index() {
         return Ok(());
     }
-    let voters = format_nodes(members.voter_nodes());
-    if !core.is_voter() {
-        let is_learner = members.by_raft_id(core.id()).is_some();
-        let problem = if is_learner { "is a learner" } else { "was removed" };
-        return Err(format!(
-            "{node} {problem}, so it may lack committed entries; switch the driver on one of the \
-             voters instead: {voters}"
-        ));
-    }
-    let others = members.voter_nodes().filter(|voter| *voter != node);
-    let others: Vec<_> = others.map(|voter| voter.to_string()).collect();
-    Err(format!(
-        "{node} is one of {} voters ({voters}), so it may lack entries that the others committed; \
-         start the cluster, remove the others while {node} runs (`quorate member remove {}`), and \
-         stop {node} when it is the only voter",
-        members.voters().count(),
-        others.join("`, `quorate member remove ")
-    ))
+    let voters = members.voter_nodes().collect();
+    Err(match members.by_raft_id(core.id()) {
+        _ if core.is_voter() => MayLackCommits::OtherVoters { node, voters },
+        Some(_) => MayLackCommits::Learner { node, voters },
+        None => MayLackCommits::Removed { node, voters },
+    })
+}
+
+/// Why a node cannot know that it has all committed entries.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MayLackCommits {
+    #[error(
+        "{node} is not a member of the group, so it has none of its data; switch the driver on a \
+         member instead"
+    )]
+    NotMember { node: NodeId },
+    #[error(
+        "{node} is a learner, so it may lack committed entries; switch the driver on one of the \
+         voters instead: {}",
+        format_nodes(voters.iter().copied())
+    )]
+    Learner { node: NodeId, voters: Vec<NodeId> },
+    #[error(
+        "{node} was removed, so it may lack committed entries; switch the driver on one of the \
+         voters instead: {}",
+        format_nodes(voters.iter().copied())
+    )]
+    Removed { node: NodeId, voters: Vec<NodeId> },
+    #[error(
+        "{node} is one of {} voters ({}), so it may lack entries that the others committed; start \
+         the cluster, remove the others while {node} runs ({}), and stop {node} when it is the \
+         only voter",
+        voters.len(),
+        format_nodes(voters.iter().copied()),
+        removal_commands(*node, voters)
+    )]
+    OtherVoters { node: NodeId, voters: Vec<NodeId> },
+}
+
+/// Formats the commands that remove all `voters` except `node`.
+fn removal_commands(node: NodeId, voters: &[NodeId]) -> String {
+    let others = voters.iter().filter(|voter| **voter != node);
+    let others: Vec<_> = others.map(ToString::to_string).collect();
+    format!("`quorate member remove {}`", others.join("`, `quorate member remove "))
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_driver_api::{Body, Entry, Index, Tag};
 use raft::eraftpb::{Entry as CoreEntry, EntryType};
 
+use super::error::CoreError;
 use crate::membership::{ChangeEntry, Members, RaftId};
 use crate::state_record::StateRecord;
 
@@ -65,7 +66,7 @@ pub(super) fn core_entries(
     base: Index,
     base_term: u64,
     stored: Vec<Entry>,
-) -> Result<Vec<CoreEntry>, String> {
+) -> Result<Vec<CoreEntry>, CoreError> {
     let mut entries: Vec<CoreEntry> = Vec::with_capacity(stored.len());
     for entry in stored.into_iter().filter(|entry| entry.index > base) {
         let previous_term = entries.last().map_or(base_term, |previous| previous.term);
@@ -73,13 +74,11 @@ pub(super) fn core_entries(
         let term =
             term_of_tag(entry.tag).filter(|term| *term >= previous_term && entry.index == next);
         let Some(term) = term else {
-            return Err(format!(
-                "unexpected log entry after index {}: index {} with {:?}; another driver wrote the \
-                 log, or an entry is lost; run `quorate verify`",
-                next - 1,
-                entry.index,
-                entry.tag
-            ));
+            return Err(CoreError::UnexpectedEntry {
+                after: next - 1,
+                index: entry.index,
+                tag: Box::new(entry.tag),
+            });
         };
         entries.push(core_entry(entry, term));
     }

@@ -7,12 +7,13 @@ use quorate_driver_api::Index;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
+use super::error::CoreError;
 
 impl Core {
     /// # Errors
     ///
     /// Fails if `message` shows that its sender has another entry at a committed index.
-    pub(super) fn check_for_fork(&self, message: &Message) -> Result<(), String> {
+    pub(super) fn check_for_fork(&self, message: &Message) -> Result<(), CoreError> {
         // If two logs share an entry, they share all earlier ones.
         let entries = message.entries.iter().take_while(|it| it.index <= self.committed());
         let (index, term) = match message.get_msg_type() {
@@ -26,14 +27,7 @@ impl Core {
         if message.term < self.term() || !self.contradicts_commit(index, term) {
             return Ok(());
         }
-        Err(format!(
-            "the cluster has lost committed writes: the leader of term {} has another entry at \
-             index {index}, and this node has committed up to {}; the disk of another node was \
-             probably rolled back; keep this data directory, which may have the only copy of those \
-             writes, and read them from a copy after `quorate recover`",
-            message.term,
-            self.committed()
-        ))
+        Err(CoreError::Fork { term: message.term, index, committed: self.committed() })
     }
 
     fn contradicts_commit(&self, index: Index, term: u64) -> bool {

@@ -6,6 +6,7 @@ use raft::eraftpb::{Message, MessageType, Snapshot};
 
 use super::conf::conf_state;
 use super::entries::{core_entry, core_entry_with, tag};
+use super::error::CoreError;
 use super::fetches::Fetch;
 use super::{BACKLOG_BYTES_MAX, Core};
 use crate::membership::{Change, ChangeEntry, RaftId, Removed, next_step};
@@ -17,7 +18,7 @@ impl Core {
     /// # Errors
     ///
     /// Fails if this node has lost entries that it acknowledged, or the leader has.
-    pub(crate) fn receive(&mut self, mut message: Message) -> Result<(), String> {
+    pub(crate) fn receive(&mut self, mut message: Message) -> Result<(), CoreError> {
         self.check_for_fork(&message)?;
         if message.get_msg_type() == MessageType::MsgAppend {
             self.keep_known_entries(&mut message);
@@ -32,12 +33,10 @@ impl Core {
             MessageType::MsgHeartbeat
                 if message.term >= self.term() && message.commit > self.last_index() =>
             {
-                return Err(format!(
-                    "this node has lost entries: it acknowledged index {}, but its log ends at {}; \
-                     empty its data directory; without a secret, also remove and add the node",
-                    message.commit,
-                    self.last_index()
-                ));
+                return Err(CoreError::AcknowledgedEntriesLost {
+                    acknowledged: message.commit,
+                    last: self.last_index(),
+                });
             }
             MessageType::MsgRequestPreVote => self.note_candidate(&message),
             MessageType::MsgRequestVoteResponse if !message.reject => {
@@ -163,19 +162,16 @@ impl Core {
         &mut self,
         ticket: u64,
         entries: impl ExactSizeIterator<Item = Entry>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CoreError> {
         let Some(Fetch { from, contexts }) = self.fetches.finish(ticket) else { return Ok(()) };
         let mut fetched = Vec::with_capacity(entries.len());
         for (entry, index) in entries.zip(from..) {
             let Some(term) = self.store().term_of(index) else { break };
             if entry.index != index || entry.tag != tag(term) {
-                return Err(format!(
-                    "the log returned {:?} at index {}, expected {:?} at index {index}; run \
-                     `quorate verify`",
-                    entry.tag,
-                    entry.index,
-                    tag(term)
-                ));
+                return Err(CoreError::OtherEntryFetched {
+                    found: Box::new((entry.index, entry.tag)),
+                    expected: Box::new((index, tag(term))),
+                });
             }
             fetched.push(core_entry(entry, term));
         }

@@ -17,13 +17,18 @@ use crate::membership::RaftId;
 /// How long a postponement lasts, unless the host repeats it.
 const POSTPONED_TICKS: u8 = 10;
 
+/// No other voter could send this node a snapshot.
+#[derive(Debug, thiserror::Error)]
+#[error("this node is the only voter")]
+pub(crate) struct SoleVoter;
+
 impl Core {
     /// # Errors
     ///
     /// Fails unless another voter can lead meanwhile.
-    pub(crate) fn lose_state(&mut self) -> Result<(), String> {
+    pub(crate) fn lose_state(&mut self) -> Result<(), SoleVoter> {
         if self.members.is_sole_voter(self.id()) {
-            return Err("this node is the only voter".into());
+            return Err(SoleVoter);
         }
         planted!(SnapshotNotRequested, return Ok(()));
         self.is_state_lost = true;

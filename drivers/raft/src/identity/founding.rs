@@ -59,8 +59,8 @@ pub(super) enum Reaction {
     Store(Identity),
     /// Store this identity, and become a member.
     Join(Identity),
-    /// Stop the engine with this message.
-    Fault(String),
+    /// Stop the engine, because this peer has stored another founder list.
+    Disagree(NodeId),
 }
 
 impl NonMember {
@@ -195,11 +195,7 @@ impl NonMember {
             return Reaction::Nothing;
         }
         if hello.stored_founders != identity.founders {
-            return Reaction::Fault(format!(
-                "{from} and this node disagree on the founders' data directories: they belong to \
-                 different groups, or a founder lost its disk while the group was being founded; \
-                 to join the group of {from}, start this node with an empty directory and add it"
-            ));
+            return Reaction::Disagree(from);
         }
         if listed.is_some_and(|(_, incarnation)| *incarnation == hello.incarnation) {
             self.confirmed.insert(from);

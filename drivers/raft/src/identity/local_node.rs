@@ -2,6 +2,7 @@
 
 use quorate_replicator::NodeId;
 
+use crate::fault::Fault;
 use crate::membership::{Incarnation, MEMBERS_MAX};
 
 /// This node, its data directory, and the founders in its configuration.
@@ -19,14 +20,11 @@ impl LocalNode {
         node: NodeId,
         incarnation: Incarnation,
         mut founders: Vec<NodeId>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Fault> {
         founders.sort_unstable();
         founders.dedup();
         if founders.len() > MEMBERS_MAX {
-            return Err(format!(
-                "{} founding members exceed the limit of {MEMBERS_MAX}",
-                founders.len()
-            ));
+            return Err(Fault::TooManyFounders(founders.len()));
         }
         Ok(Self { node, incarnation, founders })
     }

@@ -8,7 +8,8 @@ use super::hellos::HelloSender;
 use super::local_node::LocalNode;
 use crate::config::RaftConfig;
 use crate::core::{Core, CoreInit};
-use crate::errors::unreadable;
+use crate::errors::Unreadable;
+use crate::fault::Fault;
 use crate::head::Envelope;
 use crate::hello::Hello;
 use crate::membership::Mark;
@@ -45,26 +46,20 @@ impl Participation {
         checkpoint: Option<Checkpointed>,
         log: Recovered,
         random: &mut fastrand::Rng,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Fault> {
         let record = match &log.state {
-            Some(state) => {
-                StateRecord::decode(state).map_err(|_| unreadable("state in the log"))?
-            }
+            Some(state) => StateRecord::decode(state).map_err(|_| Unreadable::State)?,
             None => StateRecord::default(),
         };
         let base = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
         if log.first > base + 1 {
-            return Err(format!(
-                "the log begins at index {}, but the newest checkpoint ends at {base}, so the \
-                 entries in between are lost; run `quorate verify`",
-                log.first
-            ));
+            return Err(Fault::GapBeforeLog { first: log.first, checkpoint: base });
         }
         let state = match &record.identity {
             Some(identity) if identity.is_member => {
                 let mark = match checkpoint {
                     Some(checkpoint) => {
-                        Mark::decode(&checkpoint.mark).map_err(|_| unreadable("checkpoint"))?
+                        Mark::decode(&checkpoint.mark).map_err(|_| Unreadable::Checkpoint)?
                     }
                     None => Mark::initial(&identity.founders),
                 };
@@ -72,7 +67,7 @@ impl Participation {
                 let init = CoreInit { record, base, mark, first, entries, seed: random.u64(..) };
                 ParticipationState::Member(Box::new(Core::open(config, timing, init)?))
             }
-            _ if base > 0 || !log.entries.is_empty() => return Err(unreadable("log")),
+            _ if base > 0 || !log.entries.is_empty() => return Err(Unreadable::Log.into()),
             identity => {
                 ParticipationState::NonMember(NonMember::new(local.clone(), identity.clone()))
             }
@@ -103,7 +98,7 @@ impl Participation {
     }
 
     /// On a non-member, takes the first step towards membership.
-    pub(crate) fn start(&mut self, hellos: &HelloSender, out: &mut Output) -> Result<(), String> {
+    pub(crate) fn start(&mut self, hellos: &HelloSender, out: &mut Output) -> Result<(), Fault> {
         let ParticipationState::NonMember(non_member) = &self.state else { return Ok(()) };
         self.execute(non_member.first_step(), hellos, out)?;
         self.announce(hellos, out);
@@ -129,7 +124,7 @@ impl Participation {
         hello: &Hello,
         hellos: &HelloSender,
         out: &mut Output,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fault> {
         let ParticipationState::NonMember(non_member) = &mut self.state else { return Ok(()) };
         let step = non_member.receive(from, hello);
         let result = self.execute(step, hellos, out);
@@ -150,7 +145,7 @@ impl Participation {
         envelope: &Envelope,
         hellos: &mut HelloSender,
         out: &mut Output,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fault> {
         let ParticipationState::NonMember(non_member) = &self.state else { return Ok(()) };
         if !non_member.is_receiver_of(envelope) {
             return Ok(());
@@ -170,7 +165,7 @@ impl Participation {
         step: Reaction,
         hellos: &HelloSender,
         out: &mut Output,
-    ) -> Result<(), String> {
+    ) -> Result<(), Fault> {
         match step {
             Reaction::Nothing => {}
             Reaction::Store(identity) => {
@@ -181,7 +176,7 @@ impl Participation {
                 }
             }
             Reaction::Join(identity) => self.join(identity, hellos, out)?.campaign_if_sole_voter(),
-            Reaction::Fault(reason) => return Err(reason),
+            Reaction::Disagree(peer) => return Err(Fault::OtherFounders { peer }),
         }
         Ok(())
     }
@@ -192,7 +187,7 @@ impl Participation {
         identity: Identity,
         hellos: &HelloSender,
         out: &mut Output,
-    ) -> Result<&mut Core, String> {
+    ) -> Result<&mut Core, Fault> {
         let mut core = Core::open(&self.config, self.timing, CoreInit::empty(identity, self.seed))?;
         core.write_identity(out);
         out.members.push((0, core.members().to_public()));
@@ -212,9 +207,9 @@ mod tests {
         LocalNode::new(node(1), incarnation(1), founders).unwrap()
     }
 
-    fn recover(local: &LocalNode, log: Recovered) -> Result<Participation, String> {
+    fn recover(local: &LocalNode, log: Recovered) -> Result<Participation, Fault> {
         let (config, mut random) = (RaftConfig::default(), fastrand::Rng::with_seed(0));
-        Participation::recover(&config, config.check()?, local, None, log, &mut random)
+        Participation::recover(&config, config.check().unwrap(), local, None, log, &mut random)
     }
 
     #[test]
@@ -243,6 +238,6 @@ mod tests {
     #[test]
     fn gap_between_checkpoint_and_log_is_refused() {
         let error = recover(&local(&[1]), Recovered { first: 5, ..Recovered::default() });
-        assert!(error.unwrap_err().contains("the log begins at index 5"));
+        assert!(error.unwrap_err().to_string().contains("the log begins at index 5"));
     }
 }

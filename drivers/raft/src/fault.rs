@@ -1,0 +1,33 @@
+//! Why the engine cannot start, or must stop.
+
+use quorate_driver_api::Index;
+use quorate_replicator::NodeId;
+
+use crate::config::ConfigError;
+use crate::core::CoreError;
+use crate::errors::Unreadable;
+use crate::membership::MEMBERS_MAX;
+
+/// Why the engine cannot start, or must stop. Each input returns this type, so it stays small.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Fault {
+    #[error(transparent)]
+    Config(#[from] Box<ConfigError>),
+    #[error("{0} founding members exceed the limit of {MEMBERS_MAX}")]
+    TooManyFounders(usize),
+    #[error(transparent)]
+    Unreadable(#[from] Unreadable),
+    #[error(
+        "the log begins at index {first}, but the newest checkpoint ends at {checkpoint}, so the \
+         entries in between are lost; run `quorate verify`"
+    )]
+    GapBeforeLog { first: Index, checkpoint: Index },
+    #[error(
+        "{peer} and this node disagree on the founders' data directories: they belong to \
+         different groups, or a founder lost its disk while the group was being founded; to join \
+         the group of {peer}, start this node with an empty directory and add it"
+    )]
+    OtherFounders { peer: NodeId },
+    #[error(transparent)]
+    Core(#[from] CoreError),
+}
