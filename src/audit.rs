@@ -280,7 +280,7 @@ fn changes_in(
     #[cfg(feature = "quorum")]
     if !mark.is_empty() {
         return quorate_driver_quorum::changes_in(genesis, group.number(), mark)
-            .map_err(|problem| unusable(data_dir, problem));
+            .map_err(|error| unusable(data_dir, error.to_string()));
     }
     // Only the driver can decode the mark. Without it, the first height fails verification if the
     // validators changed earlier.
@@ -298,7 +298,7 @@ fn evidence_in(
     #[cfg(feature = "quorum")]
     if let Some(state) = state {
         return quorate_driver_quorum::evidence_in(genesis, group.number(), state)
-            .map_err(|problem| unusable(data_dir, problem));
+            .map_err(|error| unusable(data_dir, error.to_string()));
     }
     let _ = (data_dir, genesis, group, state);
     Ok(Vec::new())

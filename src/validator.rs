@@ -62,12 +62,14 @@ impl ValidatorDriver {
             && matches!(DataDir::peek(&disk), Ok(Some(it)) if it.driver == Self::NAME);
         let store = DataDir::peek_store(&disk).ok().filter(|_| has_data);
         let path = store.map(|store| generated::path(data_dir, store));
-        let invalid = |problem| crate::OpenError::Config { problem };
+        let invalid = |error: KeyError| crate::OpenError::Config { problem: error.into() };
         let (setup, directory) = match (self.source(table, path.as_deref()), path) {
-            (KeySource::Given, _) => (Setup::read(self.home(), table), self.home().to_owned()),
-            (KeySource::Generated(path), _) => (generated::read(&path).map_err(String::from), path),
+            (KeySource::Given, _) => {
+                (Setup::read(self.home(), table).map_err(KeyError::Given), self.home().to_owned())
+            }
+            (KeySource::Generated(path), _) => (generated::read(&path), path),
             (KeySource::None, Some(path)) => {
-                return Err(invalid(KeyError::Missing { path }.into()));
+                return Err(invalid(KeyError::Missing { path }));
             }
             (KeySource::None, None) => {
                 let problem = "it has no genesis, because it holds no data of driver quorum; \

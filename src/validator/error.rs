@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use quorate_driver_quorum::SetupError;
+
 /// Why a validator has no usable key. `path` is the directory of the generated files.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KeyError {
@@ -18,9 +20,11 @@ pub(super) enum KeyError {
     Missing { path: PathBuf },
     #[error(
         "a file that the node generated is unusable, and a new one cannot replace it; repair it, \
-         or restore a backup into a new directory ({problem})"
+         or restore a backup into a new directory ({source})"
     )]
-    Unusable { problem: String },
+    Unusable { source: SetupError },
+    #[error(transparent)]
+    Given(SetupError),
     #[error(
         "{problem}; the node generated its key and genesis in {path:?}: remove the file settings \
          from [driver.quorum]; to change the genesis, switch to driver local and back"

@@ -27,7 +27,7 @@ pub(super) fn path(data_dir: &Path, store: [u8; 16]) -> PathBuf {
 
 pub(super) fn read(path: &Path) -> Result<Setup, KeyError> {
     let setup = Setup::read(path, &QuorumConfig::default());
-    let mut setup = setup.map_err(|problem| KeyError::Unusable { problem })?;
+    let mut setup = setup.map_err(|source| KeyError::Unusable { source })?;
     setup.founder = Founder::first();
     Ok(setup)
 }

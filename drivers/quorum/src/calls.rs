@@ -4,8 +4,8 @@
 //! verified on the caller's thread; forwarded frames and proposals, where the packet arrives.
 //! Decided batches are not verified again, because a quorum voted for them.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use quorate_certificate::{
@@ -13,7 +13,7 @@ use quorate_certificate::{
     verify_calls_by,
 };
 use quorate_driver_api::DecodedBatch;
-use quorate_replicator::{CallSignature, Frame, GroupId, LogTime, SessionId, Signer};
+use quorate_replicator::{CallSignature, Frame, FrameId, GroupId, LogTime, SessionId, Signer};
 
 use crate::keys::SignatureCache;
 
@@ -53,8 +53,8 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// Returns a description of the problem, addressed to the client.
-    pub(crate) fn admits(&self, frames: &[Frame]) -> Result<(), String> {
+    /// Returns the first problem.
+    pub(crate) fn admits(&self, frames: &[Frame]) -> Result<(), InvalidCall> {
         let Some(genesis) = &self.genesis else { return Ok(()) };
         let listed: Vec<_> =
             frames.iter().map(|frame| (head_of(frame), call_frame(frame))).collect();
@@ -63,18 +63,9 @@ impl Calls {
             self.cache.verify(key, message, signature)
         };
         let scheme = genesis.validators().scheme();
-        verify_calls_by(&self.chain, scheme, &listed, verify).map_err(|error| {
-            let id =
-                frames.get(error.slot).map_or_else(String::new, |frame| format!("{}: ", frame.id));
-            let problem = error.problem;
-            match problem {
-                CallProblem::Unsigned | CallProblem::Session => format!(
-                    "{id}{problem}; propose through a Session, which signs its frames (a client \
-                     also needs genesis_file); if you assign frame ids yourself, use the session \
-                     of Backend::signer"
-                ),
-                _ => format!("{id}{problem}"),
-            }
+        verify_calls_by(&self.chain, scheme, &listed, verify).map_err(|error| InvalidCall {
+            frame: frames.get(error.slot).map(|frame| frame.id),
+            problem: error.problem,
         })
     }
 
@@ -83,6 +74,32 @@ impl Calls {
         let Some(genesis) = &self.genesis else { return Ok(None) };
         let key = CallKey::generate(genesis).map_err(io::Error::other)?;
         Ok(Some(signer(key, groups)))
+    }
+}
+
+/// A call that fails verification. The message addresses the client.
+#[derive(Debug, thiserror::Error)]
+pub(crate) struct InvalidCall {
+    frame: Option<FrameId>,
+    #[source]
+    problem: CallProblem,
+}
+
+impl fmt::Display for InvalidCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { frame, problem } = self;
+        if let Some(frame) = frame {
+            write!(f, "{frame}: ")?;
+        }
+        match problem {
+            CallProblem::Unsigned | CallProblem::Session => write!(
+                f,
+                "{problem}; propose through a Session, which signs its frames (a client also \
+                 needs genesis_file); if you assign frame ids yourself, use the session of \
+                 Backend::signer"
+            ),
+            _ => write!(f, "{problem}"),
+        }
     }
 }
 

@@ -74,12 +74,21 @@ pub(crate) struct Timing {
     pub(crate) rebroadcast: Duration,
 }
 
+/// A setting that is out of range.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("timeout_max = {0:?} is more than a minute")]
+    TimeoutMax(Duration),
+    #[error("{name} = {value:?} is not between {shortest:?} and timeout_max = {longest:?}")]
+    Timeout { name: &'static str, value: Duration, shortest: Duration, longest: Duration },
+}
+
 impl QuorumConfig {
-    /// Validates the configuration and returns its timeouts, or an error message.
-    pub(crate) fn check(&self) -> Result<Timing, String> {
+    /// Validates the configuration and returns its timeouts.
+    pub(crate) fn check(&self) -> Result<Timing, ConfigError> {
         let (shortest, longest) = (Duration::from_millis(1), self.timeout_max);
         if longest > Duration::from_secs(60) {
-            return Err(format!("timeout_max = {longest:?} is more than a minute"));
+            return Err(ConfigError::TimeoutMax(longest));
         }
         for (name, value) in [
             ("propose_timeout", self.propose_timeout),
@@ -89,9 +98,7 @@ impl QuorumConfig {
             ("rebroadcast_interval", self.rebroadcast_interval),
         ] {
             if !(shortest..=longest).contains(&value) {
-                return Err(format!(
-                    "{name} = {value:?} is not between {shortest:?} and timeout_max = {longest:?}"
-                ));
+                return Err(ConfigError::Timeout { name, value, shortest, longest });
             }
         }
         Ok(Timing {

@@ -9,7 +9,7 @@ use quorate_replicator::{Capabilities, Capability, NodeId, Tolerance};
 use crate::config::QuorumConfig;
 use crate::engine::inheriting;
 use crate::engine::opening::open;
-use crate::setup::Setup;
+use crate::setup::{Setup, SetupError};
 
 /// The quorum-vote driver.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ impl QuorumDriver {
         Self { given: given.into_iter().collect(), ..Self::default() }
     }
 
-    fn setup(&self, config: &QuorumConfig, node: NodeId) -> Result<Setup, String> {
+    fn setup(&self, config: &QuorumConfig, node: NodeId) -> Result<Setup, SetupError> {
         match self.given.get(&node) {
             Some(setup) => Ok(setup.clone()),
             None => Setup::read(&self.directory, config),
@@ -49,7 +49,7 @@ impl EngineDriver for QuorumDriver {
     type Config = QuorumConfig;
 
     fn check(&self, config: &QuorumConfig) -> Result<(), String> {
-        config.check().map(drop)
+        config.check().map(drop).map_err(|error| error.to_string())
     }
 
     fn open(
@@ -58,17 +58,18 @@ impl EngineDriver for QuorumDriver {
         opening: Opening,
         out: &mut Output,
     ) -> Result<Box<dyn Engine>, String> {
-        let timing = config.check()?;
-        let setup = self.setup(config, opening.node)?;
-        Ok(Box::new(open(timing, setup, opening, out)?))
+        let timing = config.check().map_err(|error| error.to_string())?;
+        let setup = self.setup(config, opening.node).map_err(|error| error.to_string())?;
+        Ok(Box::new(open(timing, setup, opening, out).map_err(|error| error.to_string())?))
     }
 
     fn take_for_decided(&self, node: NodeId, log: &mut Recovered) -> Result<(), String> {
-        inheriting::take_for_decided(node, log)
+        inheriting::take_for_decided(node, log).map_err(|error| error.to_string())
     }
 
     fn inherit(&self, config: &QuorumConfig, inherited: &Inherited) -> Result<Founding, String> {
-        config.check()?;
-        inheriting::found(&self.setup(config, inherited.node)?, inherited)
+        self.check(config)?;
+        let setup = self.setup(config, inherited.node).map_err(|error| error.to_string())?;
+        inheriting::found(&setup, inherited).map_err(|error| error.to_string())
     }
 }

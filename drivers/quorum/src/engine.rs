@@ -58,6 +58,7 @@ use self::consensus::{Consensus, ConsensusHandler};
 use self::decision::Decision;
 use self::gate::Gate;
 use self::history_check::HistoryCheck;
+use self::inheriting::SwitchError;
 use self::log::Log;
 use self::members::{ChangeHandler, MemberChanges};
 use self::reads::Reads;
@@ -284,8 +285,10 @@ impl Engine for QuorumEngine {
     }
 
     fn knows_all(&self) -> Result<(), String> {
-        let why_not_voting = || self.voting_status.why_not_voting(&self.view, &self.keys);
-        inheriting::knows_all(&self.view, self.frontier().ok_or_else(why_not_voting))
+        let frontier = self.frontier().ok_or_else(|| SwitchError::NotVoting {
+            reason: self.voting_status.why_not_voting(&self.view, &self.keys),
+        });
+        inheriting::knows_all(&self.view, frontier).map_err(|error| error.to_string())
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
@@ -720,7 +723,7 @@ impl QuorumEngine {
 
     fn compare_histories(&mut self) {
         if let Err(fault) = self.history_check.compare(self.view.applied) {
-            self.fault = Some(fault);
+            self.fault = Some(fault.to_string());
         }
     }
 }

@@ -185,7 +185,7 @@ impl Inspector for Inspection {
     }
 
     fn admits(&self, frames: &[Frame]) -> Result<(), String> {
-        self.calls.admits(frames)
+        self.calls.admits(frames).map_err(|error| error.to_string())
     }
 
     fn admits_batch(&self, batch: &Bytes) -> bool {

@@ -36,5 +36,5 @@ mod tendermint;
 pub use config::QuorumConfig;
 pub use driver::QuorumDriver;
 pub use engine::QuorumEngine;
-pub use setup::Setup;
-pub use stored::{changes_in, evidence_in};
+pub use setup::{Setup, SetupError};
+pub use stored::{StoredError, changes_in, evidence_in};

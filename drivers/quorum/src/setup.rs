@@ -49,11 +49,7 @@ impl Setup {
     ///
     /// A file is unreadable or malformed, or other users can access a key file. The message names
     /// the file.
-    pub fn read(directory: &Path, config: &QuorumConfig) -> Result<Self, String> {
-        Self::read_files(directory, config).map_err(|error| error.to_string())
-    }
-
-    fn read_files(directory: &Path, config: &QuorumConfig) -> Result<Self, FileError> {
+    pub fn read(directory: &Path, config: &QuorumConfig) -> Result<Self, SetupError> {
         let key_path = directory.join(&config.key_file);
         let genesis = named("genesis_file", &directory.join(&config.genesis_file), |path| {
             Ok(toml::from_str(&read_text(File::open(path)?, GENESIS_BYTES_MAX)?)?)
@@ -69,14 +65,14 @@ impl Setup {
 /// A file that a setting names is unusable.
 #[derive(Debug, thiserror::Error)]
 #[error("{setting} = {path:?}{problem}")]
-struct FileError {
+pub struct SetupError {
     setting: &'static str,
     path: PathBuf,
     #[source]
     problem: Box<FileProblem>,
 }
 
-/// Each text continues that of [`FileError`].
+/// Each text continues that of [`SetupError`].
 #[derive(Debug, thiserror::Error)]
 enum FileProblem {
     #[error(" cannot be read: {0}; `quorate init-cluster --driver quorum` creates this file")]
@@ -98,8 +94,8 @@ fn named<T>(
     setting: &'static str,
     path: &Path,
     read: impl FnOnce(&Path) -> Result<T, FileProblem>,
-) -> Result<T, FileError> {
-    read(path).map_err(|problem| FileError { setting, path: path.into(), problem: problem.into() })
+) -> Result<T, SetupError> {
+    read(path).map_err(|problem| SetupError { setting, path: path.into(), problem: problem.into() })
 }
 
 fn read_key(path: &Path) -> Result<Arc<SigningKey>, FileProblem> {

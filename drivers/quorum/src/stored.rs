@@ -1,11 +1,39 @@
 //! Offline access to the validator changes and evidence that a stopped node has stored.
 
 use bytes::Bytes;
-use quorate_certificate::{Decided, Evidence, Genesis};
+use quorate_certificate::{Decided, Evidence, Genesis, HistoryError};
 use quorate_driver_api::codec::Malformed;
 
 use crate::mark::{Mark, MarkError};
 use crate::state_record::StateRecord;
+
+/// Why stored data is not valid for a group and a genesis.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoredError {
+    /// The mark cannot be decoded.
+    #[error("invalid checkpoint metadata: {0}")]
+    MalformedMark(#[from] Malformed),
+    /// A validator change in the mark fails verification.
+    #[error("invalid checkpoint metadata: {0}")]
+    InvalidChange(#[source] HistoryError),
+    /// The validators in the mark do not follow from its changes.
+    #[error("the checkpoint's validator set does not match its validator changes")]
+    OtherValidators,
+    /// The state record is malformed, or belongs to another group or genesis.
+    #[error("the state in the log is not valid for this genesis and group")]
+    InvalidState,
+}
+
+impl StoredError {
+    fn of_mark(error: MarkError) -> Self {
+        match error {
+            MarkError::Malformed(error) => Self::MalformedMark(error),
+            MarkError::Change(error) => Self::InvalidChange(error),
+            MarkError::Validators => Self::OtherValidators,
+        }
+    }
+}
 
 /// Returns the validator changes in a checkpoint's mark, each as header, body and certificate.
 ///
@@ -14,19 +42,13 @@ use crate::state_record::StateRecord;
 /// # Errors
 ///
 /// The mark is not valid for this group and genesis.
-pub fn changes_in(genesis: &Genesis, group: u32, mark: &[u8]) -> Result<Vec<[Bytes; 3]>, String> {
-    let describe = |error| match error {
-        MarkError::Malformed(Malformed(problem)) => {
-            format!("invalid checkpoint metadata: {problem}")
-        }
-        MarkError::Change(error) => format!("invalid checkpoint metadata: {error}"),
-        MarkError::Validators => {
-            "the checkpoint's validator set does not match its validator changes".to_owned()
-        }
-    };
-    let mark = Mark::decode(&genesis.chain(group), mark);
-    let mark = mark.map_err(|error| describe(MarkError::Malformed(error)))?;
-    mark.history(genesis, group).map_err(describe)?;
+pub fn changes_in(
+    genesis: &Genesis,
+    group: u32,
+    mark: &[u8],
+) -> Result<Vec<[Bytes; 3]>, StoredError> {
+    let mark = Mark::decode(&genesis.chain(group), mark)?;
+    mark.history(genesis, group).map_err(StoredError::of_mark)?;
     let mut changes = Vec::new();
     let own = |decided: Decided<'_>| {
         [decided.header, decided.body, decided.certificate].map(Bytes::copy_from_slice)
@@ -35,7 +57,7 @@ pub fn changes_in(genesis: &Genesis, group: u32, mark: &[u8]) -> Result<Vec<[Byt
         changes.push(own(decided));
         Ok(())
     });
-    read.map_err(describe).map(|()| changes)
+    read.map_err(StoredError::of_mark).map(|()| changes)
 }
 
 /// Returns the evidence in the state record of a group's log.
@@ -43,8 +65,12 @@ pub fn changes_in(genesis: &Genesis, group: u32, mark: &[u8]) -> Result<Vec<[Byt
 /// # Errors
 ///
 /// The state is not valid for this group and genesis.
-pub fn evidence_in(genesis: &Genesis, group: u32, state: &[u8]) -> Result<Vec<Evidence>, String> {
+pub fn evidence_in(
+    genesis: &Genesis,
+    group: u32,
+    state: &[u8],
+) -> Result<Vec<Evidence>, StoredError> {
     StateRecord::decode(&genesis.chain(group), state)
         .map(|record| record.evidence)
-        .map_err(|_| "the state in the log is not valid for this genesis and group".to_owned())
+        .map_err(|_| StoredError::InvalidState)
 }

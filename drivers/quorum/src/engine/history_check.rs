@@ -12,6 +12,16 @@ pub(super) struct HistoryCheck {
     has_failed: bool,
 }
 
+/// A history hash that differs from the signed one.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this node's history at index {index} differs from the one that a quorum of validators has \
+     signed: {HISTORY_ADVICE}"
+)]
+pub(super) struct Diverged {
+    index: Index,
+}
+
 impl HistoryCheck {
     /// Records the history hash in a decided header.
     pub(super) fn record_signed(&mut self, header: &Header) {
@@ -20,15 +30,12 @@ impl HistoryCheck {
 
     /// Compares the history hash of the last applied index with the signed one, if that is known.
     /// The engine must stop if they differ.
-    pub(super) fn compare(&mut self, (index, state): (Index, StateHash)) -> Result<(), String> {
+    pub(super) fn compare(&mut self, (index, state): (Index, StateHash)) -> Result<(), Diverged> {
         let differs = self.signed.get(&index).is_some_and(|signed| *signed != state);
         self.forget_through(index);
         if differs {
             self.has_failed = true;
-            return Err(format!(
-                "this node's history at index {index} differs from the one that a quorum of \
-                 validators has signed: {HISTORY_ADVICE}"
-            ));
+            return Err(Diverged { index });
         }
         Ok(())
     }
@@ -56,7 +63,8 @@ mod tests {
             let mut check = HistoryCheck::default();
             check.record_signed(&Header { state_index: 2, state: [2; 32], ..header });
             assert_eq!(check.compare((1, [1; 32])), Ok(()));
-            let names_version = check.compare((2, applied)).map_err(|it| it.contains("version"));
+            let names_version =
+                check.compare((2, applied)).map_err(|error| error.to_string().contains("version"));
             assert_eq!(names_version, if is_ok { Ok(()) } else { Err(true) });
             assert_eq!(check.has_failed(), !is_ok);
         }

@@ -9,30 +9,57 @@ use quorate_certificate::ValidatorSet;
 use quorate_driver_api::{Founding, Inherited, Recovered, Tag};
 use quorate_replicator::NodeId;
 
-use super::own_key;
-use super::unreadable::unreadable;
+use super::own_key::{self, KeyError};
+use super::unreadable::Unreadable;
 use super::view::View;
 use crate::mark::Mark;
 use crate::setup::Setup;
 use crate::state_record::StateRecord;
 use crate::tendermint::commitment_of;
 
+/// Why a node cannot switch to this driver, or away from it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SwitchError {
+    #[error(transparent)]
+    OwnKey(#[from] KeyError),
+    #[error(
+        "a switch to the quorum driver must start with {node} as the only validator, but \
+         genesis_file has {} as validators; create a genesis for {node} with `quorate \
+         init-cluster --driver quorum --from DATA --nodes {node}=HOST:PORT,...`, and add the \
+         other nodes once it runs; to restore a backup, first do so without `--config`",
+        names(validators)
+    )]
+    NotSoleFounder { node: NodeId, validators: Vec<NodeId> },
+    #[error(
+        "{node} is not a validator, and may lack batches decided by the validators ({}); run the \
+         switch on a validator that forms a quorum by itself",
+        names(validators)
+    )]
+    NotValidator { node: NodeId, validators: Vec<NodeId> },
+    /// The reason is the one that the status of the node shows.
+    #[error("{reason}")]
+    NotVoting { reason: String },
+    #[error(
+        "{node} is one of {} validators ({}), and may lack decisions that the others made without \
+         it: start the cluster, remove the others while {node} runs ({}), and stop {node} when it \
+         is the only validator",
+        validators.len(),
+        names(validators),
+        removal_commands(others)
+    )]
+    NoQuorumAlone { node: NodeId, validators: Vec<NodeId>, others: Vec<NodeId> },
+}
+
 /// Founds a single-validator group that has decided everything up to the inherited index.
 ///
 /// Other validators would have to vote on state that they lack, so they are added later.
-pub(crate) fn found(setup: &Setup, inherited: &Inherited) -> Result<Founding, String> {
+pub(crate) fn found(setup: &Setup, inherited: &Inherited) -> Result<Founding, SwitchError> {
     let Setup { genesis, key, .. } = setup;
     let Inherited { group, node, index, state, .. } = inherited;
     let all = genesis.validators();
     own_key::check(all, node.number(), key, false)?;
     if all.get(node.number()).is_none() || all.validators().len() != 1 {
-        return Err(format!(
-            "a switch to the quorum driver must start with {node} as the only validator, but \
-             genesis_file has {} as validators; create a genesis for {node} with `quorate \
-             init-cluster --driver quorum --from DATA --nodes {node}=HOST:PORT,...`, and add the \
-             other nodes once it runs; to restore a backup, first do so without `--config`",
-            names(all)
-        ));
+        return Err(SwitchError::NotSoleFounder { node: *node, validators: nodes(all) });
     }
     let chain = genesis.chain(group.number());
     let mark = Mark::inherited(all, &chain, *index, *state);
@@ -43,10 +70,10 @@ pub(crate) fn found(setup: &Setup, inherited: &Inherited) -> Result<Founding, St
 
 /// Treats this node's last precommit as decided. The batch may have been decided and acknowledged,
 /// because the decision record is written later.
-pub(crate) fn take_for_decided(node: NodeId, log: &mut Recovered) -> Result<(), String> {
+pub(crate) fn take_for_decided(node: NodeId, log: &mut Recovered) -> Result<(), Unreadable> {
     let mut newest = None;
     for (index, note) in &log.notes {
-        let committed = commitment_of(node.number(), note).map_err(|_| unreadable("journal"))?;
+        let committed = commitment_of(node.number(), note).map_err(|_| Unreadable::Journal)?;
         if let Some((round, value)) = committed {
             newest = newest.max(Some((*index, round, value)));
         }
@@ -61,15 +88,14 @@ pub(crate) fn take_for_decided(node: NodeId, log: &mut Recovered) -> Result<(), 
 /// Checks that this node has all decisions, which is certain only if it is a quorum by itself.
 ///
 /// `frontier` is this node's [frontier](super::frontiers), or the reason why it does not vote.
-pub(super) fn knows_all(view: &View, frontier: Result<u64, String>) -> Result<(), String> {
+pub(super) fn knows_all(
+    view: &View,
+    frontier: Result<u64, SwitchError>,
+) -> Result<(), SwitchError> {
     let node = view.node;
     let (set, next) = (view.validators(), &view.mark.next_validators);
-    let all = names(set);
     if !view.is_validator() {
-        return Err(format!(
-            "{node} is not a validator, and may lack batches decided by the validators ({all}); \
-             run the switch on a validator that forms a quorum by itself"
-        ));
+        return Err(SwitchError::NotValidator { node, validators: nodes(set) });
     }
     let frontier = frontier?;
     let decides_alone = |set: &ValidatorSet| {
@@ -79,20 +105,22 @@ pub(super) fn knows_all(view: &View, frontier: Result<u64, String>) -> Result<()
     if decides_alone(set) && decides_alone(next) && frontier == view.mark.height {
         return Ok(());
     }
-    let others: Vec<_> = view.others().iter().map(ToString::to_string).collect();
-    Err(format!(
-        "{node} is one of {} validators ({all}), and may lack decisions that the others made \
-         without it: start the cluster, remove the others while {node} runs (`quorate member \
-         remove {}`), and stop {node} when it is the only validator",
-        set.validators().len(),
-        others.join("`, `quorate member remove ")
-    ))
+    let others = view.others().to_vec();
+    Err(SwitchError::NoQuorumAlone { node, validators: nodes(set), others })
 }
 
-/// Formats the validators as "n1, n2 and n3".
-fn names(set: &ValidatorSet) -> String {
-    let names: Vec<_> =
-        set.validators().iter().map(|known| NodeId::new(known.node).to_string()).collect();
+fn nodes(set: &ValidatorSet) -> Vec<NodeId> {
+    set.validators().iter().map(|known| NodeId::new(known.node)).collect()
+}
+
+fn removal_commands(nodes: &[NodeId]) -> String {
+    let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
+    format!("`quorate member remove {}`", names.join("`, `quorate member remove "))
+}
+
+/// Formats the nodes as "n1, n2 and n3".
+fn names(nodes: &[NodeId]) -> String {
+    let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     match names.split_last() {
         Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
         _ => names.concat(),
@@ -159,10 +187,11 @@ mod tests {
             (&[1, 2, 3, 4][..], "has n1, n2, n3 and n4 as validators"),
             (&[3], "has n3 as validators"),
         ] {
-            let refused = found(&setup(nodes), &inherited()).unwrap_err();
+            let refused = found(&setup(nodes), &inherited()).unwrap_err().to_string();
             assert!(refused.contains(expected), "{refused}");
         }
-        let refused = found(&Setup { key: key(), ..setup(&[2]) }, &inherited()).unwrap_err();
+        let refused =
+            found(&Setup { key: key(), ..setup(&[2]) }, &inherited()).unwrap_err().to_string();
         assert!(refused.contains("a key that the genesis does not know"), "{refused}");
     }
 
@@ -192,6 +221,6 @@ mod tests {
         take_for_decided(NODE, &mut log).unwrap();
         assert_eq!(log.decided, before);
         log.notes.push((7, Bytes::from_static(b"?")));
-        assert!(take_for_decided(NODE, &mut log).unwrap_err().contains("journal"));
+        assert!(take_for_decided(NODE, &mut log).unwrap_err().to_string().contains("journal"));
     }
 }

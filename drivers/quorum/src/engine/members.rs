@@ -32,7 +32,7 @@ use self::approvals::Approvals;
 pub(super) use self::list::list;
 #[cfg(test)]
 pub(super) use self::preconditions::check_valid;
-use self::preconditions::{Blocker, Preconditions};
+use self::preconditions::{Blocker, Objection, Preconditions};
 use self::roll_call::RollCall;
 use super::timers::APPROVE;
 use super::view::View;
@@ -249,12 +249,10 @@ impl ChangeHandler<'_> {
                 }
                 Err(Blocker::Temporary(reason)) if self.view.now < until => {
                     is_any_blocked = true;
-                    self.out.delays.push((request.ticket, reason));
+                    self.out.delays.push((request.ticket, reason.to_string()));
                     self.state.requests.push(request);
                 }
-                Err(Blocker::Temporary(reason) | Blocker::Permanent(reason)) => {
-                    self.refuse(request.ticket, reason);
-                }
+                Err(blocker) => self.refuse(request.ticket, blocker.to_string()),
             }
         }
         if is_any_blocked {
@@ -273,9 +271,9 @@ impl ChangeHandler<'_> {
         self.state.preconditions.roll_call.ask(view, self.out);
         self.state.preconditions.check(change_proposal, (self.lag, self.votes), view, self.keys)?;
         let key = own_key::find(base, view, self.keys);
-        let key = key.ok_or_else(|| Blocker::Permanent(own_key::missing(view)))?;
+        let key = key.ok_or_else(|| Objection::OwnKey(own_key::missing(view)))?;
         let approval = change_proposal.approve(&view.chain, base.epoch(), node, key);
-        let approval = approval.map_err(|error| Blocker::Permanent(error.to_string()))?;
+        let approval = approval.map_err(Objection::Signing)?;
         self.state.approvals.add(view.node, change_proposal, vec![(node, approval)]);
         self.state.broadcasts = 0;
         self.broadcast();

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_certificate::{ChainId, Genesis};
-use quorate_driver_api::{Checkpointed, Entry, Index, Opening, Output, Record, Recovered, Tag};
+use quorate_driver_api::{
+    Checkpointed, Entry, FoundingError, Index, Opening, Output, Record, Recovered, Tag,
+};
 use quorate_replicator::planted;
 
 use super::absent::Absent;
@@ -16,9 +18,11 @@ use super::gate::Gate;
 use super::history_check::HistoryCheck;
 use super::log::Log;
 use super::members::MemberChanges;
+use super::own_key::KeyError;
 use super::reads::Reads;
 use super::tickets::Tickets;
-use super::unreadable::unreadable;
+use super::unreadable::Unreadable;
+use super::usable_keys::UnusableKey;
 use super::vacancy::Vacancy;
 use super::view::View;
 use super::voting_status::VotingStatus;
@@ -32,13 +36,46 @@ use crate::setup::Setup;
 use crate::state_record::{StateRecord, StateRecordError};
 use crate::tendermint::Journal;
 
+/// Why the engine cannot start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error(transparent)]
+    Unreadable(#[from] Unreadable),
+    #[error(
+        "the data directory belongs to another cluster, group or genesis: compare genesis_file \
+         with the genesis that the directory was created with"
+    )]
+    ForeignDirectory,
+    #[error(
+        "genesis_file: {0}; correct the key on all nodes, or, if the cluster already runs with \
+         this genesis, add this node under a new id"
+    )]
+    UnusableGenesisKey(#[from] UnusableKey),
+    #[error(transparent)]
+    Founding(#[from] FoundingError),
+    #[error(transparent)]
+    OwnKey(#[from] KeyError),
+    #[error(
+        "the log begins at index {first} and the newest checkpoint ends at {checkpoint}: the \
+         entries in between are lost; run `quorate verify`"
+    )]
+    GapBeforeLog { first: Index, checkpoint: Index },
+    #[error("the batch decided at index {0} is not in the log: run `quorate verify`")]
+    BatchMissing(Index),
+    #[error("the journal has votes at height {height}: {source}")]
+    VotesWithoutKey { height: Index, source: KeyError },
+    /// The first steps have stopped the engine, with this text for [`Output::fault`].
+    #[error("{fault}")]
+    Stopped { fault: String },
+}
+
 /// Builds the engine from what the host has recovered from the data directory.
 pub(crate) fn open(
     timing: Timing,
     setup: Setup,
     opening: Opening,
     out: &mut Output,
-) -> Result<QuorumEngine, String> {
+) -> Result<QuorumEngine, StartError> {
     let Opening { group, node, members, incarnation, seed, checkpoint, log: recovered } = opening;
     let Setup { genesis, key, next_key, founder, cache } = setup;
     let group = group.number();
@@ -54,8 +91,7 @@ pub(crate) fn open(
     // Other configured nodes may have joined the cluster and decided heights since.
     let is_alone = members.iter().all(|member| *member == node)
         && founders.validators().iter().all(|known| known.node == node.number());
-    let founds =
-        is_new && is_alone && founder.founds_with(&incarnation).map_err(|it| it.to_string())?;
+    let founds = is_new && is_alone && founder.founds_with(&incarnation)?;
 
     let has_next_key = next_key.is_some();
     let mut keys = Keys::new(view.chain, Arc::clone(&key), next_key, cache.unwrap_or_default());
@@ -98,7 +134,7 @@ pub(crate) fn open(
     engine.report_members(out);
     engine.catch_up.schedule_announcement(&engine.view, out);
     match engine.fault.take() {
-        Some(fault) => Err(fault),
+        Some(fault) => Err(StartError::Stopped { fault }),
         None => Ok(engine),
     }
 }
@@ -109,11 +145,11 @@ fn decode_stored(
     group: u32,
     checkpoint: Option<&Checkpointed>,
     recovered: &Recovered,
-) -> Result<(Mark, StateRecord), String> {
+) -> Result<(Mark, StateRecord), StartError> {
     let chain = genesis.chain(group);
     let mark = match checkpoint {
         Some(checkpoint) => {
-            Mark::decode(&chain, &checkpoint.mark).map_err(|_| unreadable("checkpoint"))?
+            Mark::decode(&chain, &checkpoint.mark).map_err(|_| Unreadable::Checkpoint)?
         }
         None => Mark::genesis(genesis, &chain),
     };
@@ -121,31 +157,24 @@ fn decode_stored(
     let record = decode_state(&chain, recovered)?;
     let index = checkpoint.map_or(0, |checkpoint| checkpoint.index);
     if mark.height != index || index > 0 && mark.history(genesis, group).is_err() {
-        return Err(unreadable("checkpoint"));
+        return Err(Unreadable::Checkpoint.into());
     }
     Ok((mark, record))
 }
 
-fn decode_state(chain: &ChainId, recovered: &Recovered) -> Result<StateRecord, String> {
+fn decode_state(chain: &ChainId, recovered: &Recovered) -> Result<StateRecord, StartError> {
     let Some(stored) = &recovered.state else { return Ok(StateRecord::default()) };
     StateRecord::decode(chain, stored).map_err(|error| match error {
-        StateRecordError::Malformed => unreadable("state in the log"),
-        StateRecordError::Foreign => {
-            "the data directory belongs to another cluster, group or genesis: compare \
-             genesis_file with the genesis that the directory was created with"
-                .into()
-        }
+        StateRecordError::Malformed => Unreadable::State.into(),
+        StateRecordError::Foreign => StartError::ForeignDirectory,
     })
 }
 
 /// Checks that the log continues the checkpoint with `mark`, and rewrites that height's decision.
-fn open_log(mark: &Mark, recovered: &Recovered, out: &mut Output) -> Result<Log, String> {
+fn open_log(mark: &Mark, recovered: &Recovered, out: &mut Output) -> Result<Log, StartError> {
     let (first, index) = (recovered.first.max(1), mark.height);
     if first > index + 1 {
-        return Err(format!(
-            "the log begins at index {first} and the newest checkpoint ends at {index}: the \
-             entries in between are lost; run `quorate verify`"
-        ));
+        return Err(StartError::GapBeforeLog { first, checkpoint: index });
     }
     // Decision records are written without a flush, so a power loss can drop the record but keep
     // the checkpoint. A peer may still lack this height and be needed to decide the next one.
@@ -161,7 +190,7 @@ fn redeliver(
     log: &mut Log,
     recovered: &Recovered,
     out: &mut Output,
-) -> Result<HistoryCheck, String> {
+) -> Result<HistoryCheck, StartError> {
     let entries: BTreeMap<(Index, Tag), &Entry> =
         recovered.entries.iter().map(|entry| ((entry.index, entry.tag), entry)).collect();
     let mut history_check = HistoryCheck::default();
@@ -177,14 +206,12 @@ fn redeliver(
             break;
         }
         let Some(entry) = entry else {
-            return Err(format!(
-                "the batch decided at index {index} is not in the log: run `quorate verify`"
-            ));
+            return Err(StartError::BatchMissing(*index));
         };
         let header = header_of(entry).filter(|header| header.previous == view.mark.value);
-        let header = header.ok_or_else(|| unreadable("log"))?;
+        let header = header.ok_or(Unreadable::Log)?;
         let decision = Decision { entry: entry.clone(), header, proof: proof.clone() };
-        view.mark = view.mark_after(&decision).map_err(|_| unreadable("log"))?;
+        view.mark = view.mark_after(&decision).map_err(|_| Unreadable::Log)?;
         history_check.record_signed(&decision.header);
         log.deliver(decision, &view.mark, 0, out);
     }
@@ -198,7 +225,7 @@ fn replay_journal(
     engine: &mut QuorumEngine,
     recovered: &Recovered,
     out: &mut Output,
-) -> Result<(), String> {
+) -> Result<(), StartError> {
     let index = engine.view.next();
     let notes = recovered.notes.iter().filter(|(at, _)| *at == index);
     let notes: Vec<Bytes> = notes.map(|(_, note)| note.clone()).collect();
@@ -207,17 +234,17 @@ fn replay_journal(
         return Ok(());
     }
     if !own_key::is_present(&engine.view, &engine.keys) {
-        let missing = own_key::missing(&engine.view);
-        return Err(format!("the journal has votes at height {index}: {missing}"));
+        let source = own_key::missing(&engine.view);
+        return Err(StartError::VotesWithoutKey { height: index, source });
     }
     if !engine.votes() {
-        return Err(unreadable("journal"));
+        return Err(Unreadable::Journal.into());
     }
     for entry in recovered.entries.iter().filter(|entry| entry.index == index) {
-        let header = header_of(entry).ok_or_else(|| unreadable("log"))?;
+        let header = header_of(entry).ok_or(Unreadable::Log)?;
         engine.consensus.restore_candidate(entry.clone(), header);
     }
-    let journal = Journal::decode(&notes).map_err(|_| unreadable("journal"))?;
+    let journal = Journal::decode(&notes).map_err(|_| Unreadable::Journal)?;
     engine.wakeup.wake_self();
     engine.run_consensus(out, |consensus| consensus.replay(journal));
     Ok(())

@@ -3,6 +3,7 @@
 use quorate_certificate::{FaultModel, ValidatorSet};
 use quorate_replicator::NodeId;
 
+#[derive(Debug)]
 pub(super) struct Shortfall {
     /// The size of a quorum, as in "3 of 4 validators".
     pub(super) needed: String,

@@ -7,25 +7,19 @@ use quorate_certificate::{Genesis, Malformed, Validator, ValidatorSet};
 use quorate_replicator::NodeId;
 
 /// Checks the keys of a genesis before a founder starts with an empty data directory.
-pub(super) fn check_genesis(genesis: &Genesis) -> Result<(), String> {
-    genesis.validators().validators().iter().try_for_each(check).map_err(|problem| {
-        format!(
-            "genesis_file: {problem}; correct the key on all nodes, or, if the cluster already \
-             runs with this genesis, add this node under a new id"
-        )
-    })
+pub(super) fn check_genesis(genesis: &Genesis) -> Result<(), UnusableKey> {
+    genesis.validators().validators().iter().try_for_each(check)
 }
 
 /// Checks only the keys that a change introduces, so that an unusable key can still be replaced.
-pub(super) fn check_change(before: &ValidatorSet, after: &ValidatorSet) -> Result<(), String> {
+pub(super) fn check_change(before: &ValidatorSet, after: &ValidatorSet) -> Result<(), UnusableKey> {
     let is_new = |new: &&Validator| before.get(new.node).is_none_or(|old| old.key != new.key);
-    let checked = after.validators().iter().filter(is_new).try_for_each(check);
-    checked.map_err(|problem| format!("{problem}; generate another key"))
+    after.validators().iter().filter(is_new).try_for_each(check)
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("the key of {0} is unusable: {problem}", problem = .1.problem)]
-struct UnusableKey(NodeId, #[source] Malformed);
+pub(crate) struct UnusableKey(NodeId, #[source] Malformed);
 
 fn check(validator: &Validator) -> Result<(), UnusableKey> {
     validator.key.check_usable().map_err(|error| UnusableKey(NodeId::new(validator.node), error))
@@ -76,7 +70,7 @@ mod tests {
             let setup = Setup::new(genesis, Arc::new(key(1)));
             let opened =
                 crate::engine::opening::open(timing, setup, opening, &mut Output::default());
-            let error = opened.map(drop).unwrap_err();
+            let error = opened.map(drop).unwrap_err().to_string();
             assert!(error.contains("the key of n4 is unusable"), "{error}");
         }
     }
@@ -104,7 +98,8 @@ mod tests {
         genesis.validators().change(&genesis.key_chain(), &changes).unwrap();
         let engine = open(&genesis, opening(&genesis, 1));
         let change_proposal = ChangeProposal::new(changes, Vec::new()).unwrap();
-        let error = check_valid(&change_proposal, &engine.view, &engine.keys).unwrap_err();
+        let error =
+            check_valid(&change_proposal, &engine.view, &engine.keys).unwrap_err().to_string();
         assert!(error.contains("the key of n4 is unusable"), "{error}");
     }
 }

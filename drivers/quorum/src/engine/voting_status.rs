@@ -236,7 +236,7 @@ impl VotingStatus {
     /// Returns a message that explains why this node does not vote.
     pub(super) fn why_not_voting(&self, view: &View, keys: &Keys) -> String {
         if !own_key::is_present(view, keys) {
-            return own_key::missing(view);
+            return own_key::missing(view).to_string();
         }
         match self.record.votes_from {
             Some(from) => format!(

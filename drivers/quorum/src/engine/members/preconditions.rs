@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_certificate::{ChangeProposal, ValidatorChange, ValidatorSet};
+use quorate_certificate::{
+    ChangeError, ChangeProposal, SigningError, ValidatorChange, ValidatorSet,
+};
 use quorate_driver_api::Now;
 use quorate_replicator::NodeId;
 
 use super::roll_call::RollCall;
+use crate::engine::own_key::KeyError;
 use crate::engine::shortfall::Shortfall;
+use crate::engine::usable_keys::UnusableKey;
 use crate::engine::view::View;
 use crate::engine::{own_key, usable_keys};
 use crate::keys::Keys;
@@ -20,10 +24,52 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(5);
 const JOIN_LAG_MAX: u64 = 256;
 
 /// The reason why this node cannot approve a change proposal.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Blocker {
-    Permanent(String),
-    Temporary(String),
+    #[error(transparent)]
+    Permanent(#[from] Objection),
+    #[error(transparent)]
+    Temporary(#[from] Delay),
+}
+
+/// Why this node refuses a change proposal, given the validators that it knows.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Objection {
+    #[error(transparent)]
+    Invalid(#[from] ChangeError),
+    #[error("{0}; generate another key")]
+    UnusableKey(#[from] UnusableKey),
+    #[error("{0} is not a validator: only validators can approve a change")]
+    NotValidator(NodeId),
+    #[error(transparent)]
+    OwnKey(#[from] KeyError),
+    #[error(transparent)]
+    Signing(#[from] SigningError),
+}
+
+/// Why this node cannot approve a change proposal yet.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Delay {
+    #[error("this node does not know the heights of its peers yet")]
+    UnknownHeights,
+    #[error(
+        "this node is at height {height} and its peers are at {peers}, so its validator set may \
+         be out of date: {source}"
+    )]
+    Behind { height: u64, peers: u64, source: Objection },
+    #[error("another change is decided but has not taken effect yet")]
+    OtherChange,
+    #[error("no contact with the joining node {0}: start it, and check its address and its logs")]
+    NoContact(NodeId),
+    #[error("{node} is at height {height} and must first catch up to {own}")]
+    JoiningNodeBehind { node: NodeId, height: u64, own: u64 },
+    #[error(
+        "the change would stop the cluster: afterwards {} are needed, and there are no votes from \
+         {}; first start or remove the validators that do not vote",
+        .0.needed,
+        .0.missing
+    )]
+    NoQuorum(Shortfall),
 }
 
 /// The progress of the validators, and of the nodes that a change may add.
@@ -53,23 +99,21 @@ impl Preconditions {
         keys: &Keys,
     ) -> Result<(), Blocker> {
         let Some(lag) = lag else {
-            let reason = "this node does not know the heights of its peers yet";
-            return Err(Blocker::Temporary(reason.into()));
+            return Err(Delay::UnknownHeights.into());
         };
         let changed = check_valid(change_proposal, view, keys).map_err(|problem| {
             let height = view.mark.height;
             match lag {
                 0 => Blocker::Permanent(problem),
-                lag => Blocker::Temporary(format!(
-                    "this node is at height {height} and its peers are at {}, so its validator set \
-                     may be out of date: {problem}",
-                    height + lag
-                )),
+                lag => Blocker::Temporary(Delay::Behind {
+                    height,
+                    peers: height + lag,
+                    source: problem,
+                }),
             }
         })?;
         if view.mark.is_changing() {
-            let reason = "another change is decided but has not taken effect yet";
-            return Err(Blocker::Temporary(reason.into()));
+            return Err(Delay::OtherChange.into());
         }
         change_proposal.changes().iter().try_for_each(|change| match change {
             ValidatorChange::Add { validator, .. } => {
@@ -83,7 +127,7 @@ impl Preconditions {
     /// Checks that enough of the `changed` validators are available to form a quorum. Otherwise the
     /// group could not even decide to undo the change. New validators have already passed
     /// [`check_joining`](Self::check_joining).
-    fn check_quorum(&self, changed: &ValidatorSet, votes: bool, view: &View) -> Result<(), String> {
+    fn check_quorum(&self, changed: &ValidatorSet, votes: bool, view: &View) -> Result<(), Delay> {
         let is_near = |height: u64| height.saturating_add(JOIN_LAG_MAX) >= view.mark.height;
         let takes_part = |node| match node == view.node {
             true => votes,
@@ -91,25 +135,19 @@ impl Preconditions {
         };
         match Shortfall::of(changed, view.fault_model, takes_part) {
             None => Ok(()),
-            Some(Shortfall { needed, missing }) => Err(format!(
-                "the change would stop the cluster: afterwards {needed} are needed, and there are \
-                 no votes from {missing}; first start or remove the validators that do not vote"
-            )),
+            Some(shortfall) => Err(Delay::NoQuorum(shortfall)),
         }
     }
 
     /// Checks that a new validator is reachable and nearly caught up.
-    fn check_joining(&self, node: NodeId, view: &View) -> Result<(), String> {
+    fn check_joining(&self, node: NodeId, view: &View) -> Result<(), Delay> {
         let status = self.followers.get(&node).filter(|(at, _)| view.now < *at + STATUS_AGE_MAX);
         let Some((_, height)) = status else {
-            return Err(format!(
-                "no contact with the joining node {node}: start it, and check its address and its \
-                 logs"
-            ));
+            return Err(Delay::NoContact(node));
         };
         let own = view.mark.height;
         if height.saturating_add(JOIN_LAG_MAX) < own {
-            return Err(format!("{node} is at height {height} and must first catch up to {own}"));
+            return Err(Delay::JoiningNodeBehind { node, height: *height, own });
         }
         Ok(())
     }
@@ -121,15 +159,12 @@ pub(crate) fn check_valid(
     change_proposal: &ChangeProposal,
     view: &View,
     keys: &Keys,
-) -> Result<ValidatorSet, String> {
+) -> Result<ValidatorSet, Objection> {
     let base = &view.mark.next_validators;
-    let changed = base.change(&view.genesis.key_chain(), change_proposal.changes());
-    let changed = changed.map_err(|error| error.to_string())?;
+    let changed = base.change(&view.genesis.key_chain(), change_proposal.changes())?;
     usable_keys::check_change(base, &changed)?;
-    let known = base.get(view.node.number()).ok_or_else(|| {
-        format!("{} is not a validator: only validators can approve a change", view.node)
-    })?;
-    keys.of(&known.key).map(|_| changed).ok_or_else(|| own_key::missing(view))
+    let known = base.get(view.node.number()).ok_or(Objection::NotValidator(view.node))?;
+    keys.of(&known.key).map(|_| changed).ok_or_else(|| own_key::missing(view).into())
 }
 
 #[cfg(test)]

@@ -350,7 +350,7 @@ impl Votes {
         let mut history = ValidatorHistory::new(&self.of.genesis, 0);
         let stored = match mark.map(|mark| changes_in(&self.of.genesis, 0, mark)).transpose() {
             Ok(stored) => stored.unwrap_or_default(),
-            Err(why) => return wrong(why),
+            Err(why) => return wrong(why.to_string()),
         };
         for [header, body, certificate] in &stored {
             let is_before = Header::decode(header).is_ok_and(|header| header.height < first);
