@@ -42,8 +42,8 @@ pub use inventory::Inventory;
 pub use layout::{CHECKPOINT_DIR, LOG_DIR};
 pub use log::fuzzing;
 pub use log::{
-    Health, Log, LogConfig, LogError, LogFeed, LogLimit, LogMode, LogQueue, LogReader, LogSpace,
-    LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare,
+    Health, Log, LogConfig, LogConfigError, LogError, LogFeed, LogLimit, LogMode, LogQueue,
+    LogReader, LogSpace, LogThread, LogUsage, OnDurable, OnFlush, Opening, SegmentShare,
 };
 pub use quorate_driver_api::{Body, Entry, Index, Record, Recovered, Seal, Seq, Tag};
 pub use replace::replace_file;

@@ -47,7 +47,7 @@ use std::time::{Duration, Instant};
 
 pub use config::LogConfig;
 pub(crate) use coverage::LogCoverage;
-pub use error::LogError;
+pub use error::{LogConfigError, LogError};
 pub use opening::{LogMode, Opening};
 pub use queue::{LogFeed, LogQueue};
 pub use reader::LogReader;
@@ -200,7 +200,7 @@ impl Log {
         config: LogConfig,
         opening: &Opening,
     ) -> Result<(Self, BTreeMap<GroupId, Recovered>), LogError> {
-        config.check().map_err(|what| LogError::Config { what })?;
+        config.check()?;
         let found = recover(&*disk, &config, opening)?;
         Self::resume(disk, config, opening, found)
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::error::LogConfigError;
 use super::format::{MIN_SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 
 /// The settings of a log. All sizes are in bytes.
@@ -67,33 +68,32 @@ impl LogConfig {
     }
 
     /// Validates the settings.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), LogConfigError> {
         let bytes = self.segment_bytes;
         if !(MIN_SEGMENT_BYTES..=SEGMENT_BYTES_MAX).contains(&bytes) || !bytes.is_multiple_of(512) {
-            return Err(format!(
-                "segment_bytes is {bytes}: choose a multiple of 512 from {MIN_SEGMENT_BYTES} to \
-                 {SEGMENT_BYTES_MAX}"
-            ));
+            return Err(LogConfigError::SegmentBytes {
+                bytes,
+                min: MIN_SEGMENT_BYTES,
+                max: SEGMENT_BYTES_MAX,
+            });
         }
         if self.spares == 0 {
-            return Err("spares is 0: choose at least 1, as a reserve for a full disk".to_owned());
+            return Err(LogConfigError::NoSpares);
         }
         if self.block_bytes_max < 4096 || self.block_bytes_max as u64 > bytes / 2 {
-            return Err(format!(
-                "block_bytes_max is {}: choose from 4096 to {} (half of segment_bytes)",
-                self.block_bytes_max,
-                bytes / 2
-            ));
+            return Err(LogConfigError::BlockBytesMax {
+                bytes: self.block_bytes_max,
+                max: bytes / 2,
+            });
         }
         if self.queue_bytes_max < 2 * self.block_bytes_max {
-            return Err(format!(
-                "queue_bytes_max is {}: choose at least {} (twice block_bytes_max)",
-                self.queue_bytes_max,
-                2 * self.block_bytes_max
-            ));
+            return Err(LogConfigError::QueueBytesMax {
+                bytes: self.queue_bytes_max,
+                min: 2 * self.block_bytes_max,
+            });
         }
         if self.fill_bytes < 4096 {
-            return Err(format!("fill_bytes is {}: choose at least 4096", self.fill_bytes));
+            return Err(LogConfigError::FillBytes { bytes: self.fill_bytes });
         }
         Ok(())
     }

@@ -70,11 +70,8 @@ pub enum LogError {
         dir: String,
     },
     /// The configuration is invalid.
-    #[error("invalid log configuration: {what}")]
-    Config {
-        /// A description of the problem.
-        what: String,
-    },
+    #[error("invalid log configuration: {0}")]
+    Config(#[from] LogConfigError),
     /// A write or sync failed, and the log has stopped writing. Records that were not reported as
     /// durable may or may not be present after the next open.
     #[error("the log stopped when it could not {cause}; check the disk and restart the node")]
@@ -157,4 +154,45 @@ impl LogError {
         let what = what.into();
         move |source| Self::Io { what, source: Arc::new(source) }
     }
+}
+
+/// A setting of the log that is out of range.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum LogConfigError {
+    /// `segment_bytes` is out of range, or no multiple of 512.
+    #[error("segment_bytes is {bytes}: choose a multiple of 512 from {min} to {max}")]
+    SegmentBytes {
+        /// The configured value.
+        bytes: u64,
+        /// The smallest valid value.
+        min: u64,
+        /// The largest valid value.
+        max: u64,
+    },
+    /// `spares` is 0.
+    #[error("spares is 0: choose at least 1, as a reserve for a full disk")]
+    NoSpares,
+    /// `block_bytes_max` is out of range.
+    #[error("block_bytes_max is {bytes}: choose from 4096 to {max} (half of segment_bytes)")]
+    BlockBytesMax {
+        /// The configured value.
+        bytes: usize,
+        /// The largest valid value.
+        max: u64,
+    },
+    /// `queue_bytes_max` is too small.
+    #[error("queue_bytes_max is {bytes}: choose at least {min} (twice block_bytes_max)")]
+    QueueBytesMax {
+        /// The configured value.
+        bytes: usize,
+        /// The smallest valid value.
+        min: usize,
+    },
+    /// `fill_bytes` is too small.
+    #[error("fill_bytes is {bytes}: choose at least 4096")]
+    FillBytes {
+        /// The configured value.
+        bytes: usize,
+    },
 }
