@@ -3,6 +3,7 @@
 mod edit;
 mod read_gate;
 
+use std::error::Error;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
@@ -125,9 +126,9 @@ pub struct Culprit {
     pub description: String,
 }
 
-/// The result of checking a checkpoint: its digests, or the reason why it cannot be read back. The
-/// cell is set once all pairs of the checkpoint have been read.
-pub type Review = Arc<OnceLock<Result<Digests, String>>>;
+/// The result of checking a checkpoint: its digests, or the application's error if it cannot be
+/// read back. The cell is set once all pairs of the checkpoint have been read.
+pub type Review = Arc<OnceLock<Result<Digests, Box<dyn Error + Send + Sync>>>>;
 
 /// Hashes of the application's state. Nodes compare them, but they are not part of the history
 /// hash.

@@ -178,9 +178,10 @@ impl Registry {
         let opening = {
             let driver = self.find(name)?;
             // Consume the deserializer here, so that the future below does not hold it.
-            driver
-                .prepare(config)
-                .map_err(|problem| RegistryError::Config { driver: name.into(), problem })?
+            driver.prepare(config).map_err(|error| RegistryError::Config {
+                driver: name.into(),
+                problem: error.to_string(),
+            })?
         };
         Ok(opening.open(env, machine).await?)
     }
@@ -205,7 +206,7 @@ trait ErasedDriver: Send + Sync {
     fn prepare<'a, 'de>(
         &'a self,
         config: Option<Box<dyn erased_serde::Deserializer<'de> + Send + 'de>>,
-    ) -> Result<Box<dyn Opening + 'a>, String>;
+    ) -> Result<Box<dyn Opening + 'a>, erased_serde::Error>;
 }
 
 /// A driver with its parsed configuration.
@@ -227,12 +228,10 @@ impl<D: Driver> ErasedDriver for D {
     fn prepare<'a, 'de>(
         &'a self,
         config: Option<Box<dyn erased_serde::Deserializer<'de> + Send + 'de>>,
-    ) -> Result<Box<dyn Opening + 'a>, String> {
+    ) -> Result<Box<dyn Opening + 'a>, erased_serde::Error> {
         let config = match config {
             None => D::Config::default(),
-            Some(mut config) => {
-                erased_serde::deserialize(&mut *config).map_err(|error| error.to_string())?
-            }
+            Some(mut config) => erased_serde::deserialize(&mut *config)?,
         };
         Ok(Box::new(Prepared { driver: self, config }))
     }

@@ -6,10 +6,22 @@ use serde::Deserialize;
 /// Maximum nesting depth. Our own encodings stay within it.
 const DEPTH_MAX: usize = 8;
 
+/// Why bytes are not exactly one value.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DecodeError {
+    /// The bytes do not begin with a value of the expected type.
+    #[error(transparent)]
+    Invalid(#[from] Box<rmp_serde::decode::Error>),
+    /// More bytes follow the value.
+    #[error("trailing bytes after the value")]
+    TrailingBytes,
+}
+
 /// Decodes one value, which must consume all of `bytes`.
-pub fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
-    let value = msgpack::decode_all(bytes, DEPTH_MAX).map_err(|error| error.to_string())?;
-    value.ok_or_else(|| "trailing bytes after the value".into())
+pub fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
+    let value = msgpack::decode_all(bytes, DEPTH_MAX).map_err(Box::new)?;
+    value.ok_or(DecodeError::TrailingBytes)
 }
 
 /// Encodes plain data, which cannot fail.

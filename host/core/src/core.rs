@@ -56,7 +56,7 @@ use crate::integrity::{Condition, Event, FaultKind, Integrity, Stopped, digestin
 use crate::job::{Jobs, Work};
 use crate::log::progress::LogProgress;
 use crate::meter::Meter;
-use crate::panics::{catch_panic, panic_at};
+use crate::panics::{CaughtPanic, catch_panic, panic_at};
 use crate::peers::peer_set::MemberList;
 use crate::peers::request_tag::RequestTag;
 use crate::state::apply::{Applied, ApplyError, apply};
@@ -146,8 +146,8 @@ impl<C: Responders> HostCore<C> {
         let _span =
             trace_span!(target: "quorate::frame", parent: None, "turn", %node, %group).entered();
         // A panic in the state machine or the engine stops only this group, and fails its callers.
-        let again = catch_panic(|| self.run(now, effects)).unwrap_or_else(|message| {
-            let cause = panic_at(self.state.applied() + 1, &message);
+        let again = catch_panic(|| self.run(now, effects)).unwrap_or_else(|panic| {
+            let cause = panic_at(self.state.applied() + 1, &panic.message);
             self.react(Event::Failed(FaultKind::Panic, cause), effects);
             false
         });
@@ -437,7 +437,7 @@ impl<C: Responders> HostCore<C> {
                             applied = true;
                         }
                         Ok(Err(error)) => self.react(error.into(), effects),
-                        Err(message) => {
+                        Err(CaughtPanic { message }) => {
                             let (broken, index) = (self.state.lend(), entry.index);
                             self.engine.put_back(Deliver::Batch { entry, mark, proof });
                             self.panicked(broken, index, message, effects);

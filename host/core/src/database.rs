@@ -21,5 +21,5 @@ mod storing;
 pub use opening::OpenDatabase;
 pub(crate) use opening::last_commit;
 pub use records::Stamp;
-pub(crate) use records::{Head, omission_record};
-pub use storing::{holds_export, install_export, store_export, store_position};
+pub(crate) use records::{Head, RecordsError, omission_record};
+pub use storing::{ExportError, holds_export, install_export, store_export, store_position};

@@ -21,7 +21,7 @@ use quorate_storage::{Index, Record};
 use thiserror::Error;
 
 use crate::checkpoints::checkpoint_job::CheckpointJob;
-use crate::panics::catch_panic;
+use crate::panics::{CaughtPanic, catch_panic};
 use crate::state::{GroupState, StateCheckpoint};
 
 /// The state that a group hands over to another driver.
@@ -92,10 +92,10 @@ impl Inheritance {
 /// Makes `state` continue in `timeline`.
 pub(crate) fn fork(state: &mut GroupState, timeline: Timeline) -> Result<(), HandOverError> {
     let begun = catch_panic(|| state.begin_timeline(timeline)).map_err(|panic| panicked(&panic))?;
-    begun.map_err(|cause| HandOverError::Faulted { cause })
+    begun.map_err(|refused| HandOverError::Faulted { cause: refused.reason })
 }
 
-fn panicked(panic: &str) -> HandOverError {
+fn panicked(panic: &CaughtPanic) -> HandOverError {
     HandOverError::Faulted { cause: format!("the state machine panicked: {panic}") }
 }
 
@@ -116,7 +116,7 @@ impl HandOver {
         let (StateCheckpoint { words, machine, host }, export) = if state.has_database() {
             let exported = state.commit_copy().and_then(|()| state.export());
             let (checkpoint, export) =
-                exported.map_err(|cause| HandOverError::Faulted { cause })?;
+                exported.map_err(|error| HandOverError::Faulted { cause: error.to_string() })?;
             // The database stays open until its content is written.
             let export: Export = Box::new(move |writer| (export(writer), state).0);
             (checkpoint, Some(export))

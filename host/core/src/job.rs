@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_driver_api::BatchDecoder;
 use quorate_replicator::application::ReadGate;
-use quorate_replicator::support::own_disk::Export;
+use quorate_replicator::support::own_disk::{DatabaseError, Export};
 use quorate_storage::{Entry, Index};
 
 use crate::checkpoints::compaction::Boundaries;
@@ -19,7 +19,7 @@ use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::database::{Stamp, install_export};
 use crate::integrity::FaultKind;
 use crate::job::rewind::Rewind;
-use crate::panics::{catch_panic, panic_at};
+use crate::panics::{CaughtPanic, catch_panic, panic_at};
 use crate::state::apply::{ApplyError, Unanswered};
 use crate::state::{GroupState, StateCheckpoint};
 
@@ -90,7 +90,7 @@ pub struct FinishedJob {
 pub(crate) enum Done {
     Applied(Vec<Unanswered>),
     /// A checkpoint, with the result of its export if one was asked for.
-    Checkpoint(StateCheckpoint, Option<Result<Export, String>>),
+    Checkpoint(StateCheckpoint, Option<Result<Export, DatabaseError>>),
     Restored,
     Rewound,
 }
@@ -143,7 +143,9 @@ impl MachineJob {
                 })
             }
         });
-        let panicked = |panic: String| Fault::Other(FaultKind::Panic, panic_at(index + 1, &panic));
+        let panicked = |panic: CaughtPanic| {
+            Fault::Other(FaultKind::Panic, panic_at(index + 1, &panic.message))
+        };
         match done.map_err(panicked).flatten() {
             Ok(done) => FinishedJob { state, done: Some(done), fault },
             Err(fault) => FinishedJob { state, done: None, fault: Some(fault) },
@@ -163,7 +165,7 @@ fn apply(
         let next = match catch_panic(|| Unanswered::apply(entry, &mut decoder, state)) {
             Ok(Ok(next)) => next,
             Ok(Err(error)) => return (applied, Some(Fault::NotApplied(error))),
-            Err(message) => return (applied, Some(Fault::BatchPanic(entry.index, message))),
+            Err(panic) => return (applied, Some(Fault::BatchPanic(entry.index, panic.message))),
         };
         let is_boundary = boundaries.is_crossed(entry.index, next.batch.before, next.batch.after);
         applied.push(next);
@@ -225,7 +227,7 @@ fn restore(
     Ok(Done::Restored)
 }
 
-fn database_failed(cause: String) -> Fault {
+fn database_failed(cause: impl fmt::Display) -> Fault {
     let advice = "remove the cause, and restart the node, which continues from the last commit";
     Fault::Other(FaultKind::Other, format!("the database has failed: {cause}; {advice}"))
 }

@@ -46,7 +46,7 @@ pub use checkpoints::space::{SpaceDemand, Urgency};
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
 pub use core::HostCore;
 pub use database::{
-    OpenDatabase, Stamp, holds_export, install_export, store_export, store_position,
+    ExportError, OpenDatabase, Stamp, holds_export, install_export, store_export, store_position,
 };
 pub use effects::{Effects, Fetch, FetchFor, Fetched};
 pub use frames::content::PayloadHash;
@@ -61,13 +61,13 @@ pub use kept::release::release_payload;
 pub use log::backlog::Backlog;
 pub use log::proved::ProvedBatch;
 pub use meter::TurnTimes;
-pub use panics::{catch_panic, panic_message};
+pub use panics::{CaughtPanic, catch_panic, panic_message};
 pub use peers::liveness::Liveness;
 pub use peers::peer_set::{MemberList, PeerSet};
 pub use peers::sent::Sent;
 pub use peers::wire::{Forward, Packet, PacketError, Refusal, Refused};
 pub use replay::{
-    Difference, DifferenceKind, RecordedHashes, Replay, ReplayReplica, ReplayedFrame,
+    AdvanceError, Difference, DifferenceKind, RecordedHashes, Replay, ReplayReplica, ReplayedFrame,
     ReplayedOutcome,
 };
 pub use snapshot::fuzzing;

@@ -2,6 +2,15 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+/// A panic that [`catch_panic`] has caught. It displays as its message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+#[non_exhaustive]
+pub struct CaughtPanic {
+    /// The message of the panic.
+    pub message: String,
+}
+
 /// Returns the message of a panic payload.
 pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
     panic
@@ -15,10 +24,11 @@ pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
 ///
 /// # Errors
 ///
-/// Returns the panic message if `work` panics.
+/// `work` panics.
 #[inline]
-pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic_message(&*panic).to_owned())
+pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
+    catch_unwind(AssertUnwindSafe(work))
+        .map_err(|panic| CaughtPanic { message: panic_message(&*panic).to_owned() })
 }
 
 /// Describes a panic that stopped a group before it had applied `index`.

@@ -18,7 +18,7 @@ use quorate_storage::{Body, Entry, Index};
 
 pub use self::difference::{Difference, DifferenceKind, ReplayedFrame, ReplayedOutcome};
 pub use self::recorded::RecordedHashes;
-pub use self::replica::ReplayReplica;
+pub use self::replica::{AdvanceError, ReplayReplica};
 
 /// How many of the candidates a [`Difference`] lists. Its documentation names the number.
 const LISTED_MAX: usize = 20;

@@ -212,6 +212,14 @@ impl std::fmt::Debug for StateCheckpoint {
     }
 }
 
+/// The state machine cannot continue in a forked timeline.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(crate) struct TimelineRefused {
+    /// The text from [`StateMachine::check_timeline`].
+    pub(crate) reason: String,
+}
+
 impl GroupState {
     /// Creates the state before the first batch.
     pub(crate) fn new(
@@ -464,8 +472,8 @@ impl GroupState {
     }
 
     /// Continues in a forked timeline. [`begin_epoch`](Self::begin_epoch) must follow.
-    pub(crate) fn begin_timeline(&mut self, timeline: Timeline) -> Result<(), String> {
-        self.machine.check_timeline(&timeline)?;
+    pub(crate) fn begin_timeline(&mut self, timeline: Timeline) -> Result<(), TimelineRefused> {
+        self.machine.check_timeline(&timeline).map_err(|reason| TimelineRefused { reason })?;
         (self.timeline, self.history_id) = (timeline, None);
         self.raise_protocol(ProtocolVersion::OLDEST_PROPOSED);
         // Nodes of two timelines then never agree on a hash, even before their next frames.

@@ -22,6 +22,7 @@ use crate::kept::{KeptFrame, Place};
 use crate::state::GroupState;
 use crate::state::omissions::is_void;
 use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
+use crate::subscriptions::retained::UnreadableEntry;
 pub(crate) use retained::Retained;
 
 /// Maximum number of frames per chunk.
@@ -274,7 +275,7 @@ impl Subscriptions {
         retained: &Retained<'_>,
         chunks: &mut Vec<Chunk>,
         ended: &mut Vec<(SubscriptionId, SubscriptionEndReason)>,
-    ) -> Result<(), String> {
+    ) -> Result<(), UnreadableEntry> {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return Ok(()) };
         assert_eq!(subscriber.state, SubscriberState::Fetching, "a fetch is in progress");
         subscriber.state = SubscriberState::Ready;

@@ -54,6 +54,7 @@ pub use offline::switch::{
 pub use offline::verify::VerifyReport;
 pub use peers::snapshots::{
     OnSnapshot, SnapshotDirection, SnapshotProgress, SnapshotReport, Snapshots, SnapshotsConfig,
+    TransferError,
 };
 pub use quorate_driver_api::ProtocolVersion;
 pub use quorate_host_core::{

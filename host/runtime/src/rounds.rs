@@ -50,6 +50,7 @@ use crate::threads::parked::Parked;
 use crate::threads::results_writer::ResultsWriter;
 use crate::threads::runtime_time::RuntimeTime;
 use crate::threads::shared::Shared;
+use crate::threads::shutdown_error::ShutdownError;
 use crate::threads::watchdog::Watchdog;
 use crate::threads::workers::{CheckpointWork, CloseDeadline, FetchJob, Worker};
 
@@ -103,7 +104,7 @@ pub(crate) struct Rounds {
     /// The groups whose closing checkpoint is being taken in a job.
     pub(crate) closing_jobs: BTreeSet<usize>,
     /// Set by the last round: `Ok` if the node was closed, or the cause of a panic.
-    pub(crate) ended: Option<Result<(), String>>,
+    pub(crate) ended: Option<Result<(), ShutdownError>>,
 }
 
 impl Consumer<Command> for Rounds {
@@ -111,9 +112,9 @@ impl Consumer<Command> for Rounds {
     /// down in order, so that no thread writes to the directory after it is unlocked.
     fn round(&mut self, commands: &mut Vec<Command>) -> Round {
         catch_panic(|| self.run(commands)).unwrap_or_else(|panic| {
-            let cause = format!("the engine thread panicked: {panic}; this is a bug");
+            let cause = ShutdownError::EnginePanicked(panic);
             tracing::error!(target: "quorate::fault", "{} has stopped: {cause}", self.node);
-            self.shared.status_cache().fault = Some(cause.clone());
+            self.shared.status_cache().fault = Some(cause.to_string());
             self.ended = Some(Err(cause));
             Round::Last
         })

@@ -3,6 +3,7 @@
 //! Applications implement `quorate::database::Database`, which documents the contract.
 
 use std::any::Any;
+use std::error::Error;
 use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{GroupId, Pair};
+use crate::{GroupId, Pair, RestoreError};
 
 /// The key prefix of the records that the state machine keeps for itself. Stored; must not change.
 pub const MACHINE_KEY: u8 = b'g';
@@ -20,30 +21,30 @@ pub const MACHINE_KEY: u8 = b'g';
 pub type Directory = Box<dyn AsRef<Path> + Send>;
 
 /// Writes the content that a database had at one moment. It runs on another thread than `apply`.
-pub type Export = Box<dyn FnOnce(&mut dyn Write) -> Result<(), String> + Send>;
+pub type Export = Box<dyn FnOnce(&mut dyn Write) -> Result<(), DatabaseError> + Send>;
 
-/// The database of a state machine. Every error says which step has failed.
+/// The database of a state machine.
 ///
 /// *Records* are pairs of the host, which the database stores beside its own content. The host
 /// ignores the machine's `begin_checkpoint`, and passes no pairs of a snapshot to its `restore`.
 pub trait OwnDisk {
     /// Opens the database, and returns its records. Keeps `directory` until the database is closed.
-    fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, String>;
+    fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, DatabaseError>;
 
     /// Discards the open transaction by closing the database, and opens it again.
-    fn reopen(&mut self) -> Result<Vec<(Bytes, Bytes)>, String> {
-        Err("the database cannot be opened again".into())
+    fn reopen(&mut self) -> Result<Vec<(Bytes, Bytes)>, DatabaseError> {
+        Err(DatabaseError::CannotReopen)
     }
 
     /// Commits the batches since the last commit together with `records`. Fails if any of these
     /// batches could not be applied; the host then discards their replies.
-    fn commit(&mut self, records: &[Pair]) -> Result<(), String>;
+    fn commit(&mut self, records: &[Pair]) -> Result<(), DatabaseError>;
 
     /// Makes all commits durable.
-    fn flush(&mut self) -> Result<(), String>;
+    fn flush(&mut self) -> Result<(), DatabaseError>;
 
     /// Fixes the committed content.
-    fn snapshot(&mut self) -> Result<Export, String>;
+    fn snapshot(&mut self) -> Result<Export, DatabaseError>;
 
     /// Returns the committed records whose keys begin with [`MACHINE_KEY`], in order. An export
     /// carries them.
@@ -52,13 +53,68 @@ pub trait OwnDisk {
     }
 
     /// Replaces the content and all records atomically.
-    fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), String>;
+    fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), DatabaseError>;
 
     /// Returns whether equal contents give equal snapshots.
     fn has_canonical_snapshots(&self) -> bool;
 
     /// Returns the readers of this machine and its siblings.
     fn readers(&self) -> Option<Arc<dyn Readers>>;
+}
+
+/// Why a step of a database has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DatabaseError {
+    /// A method of the application's database has returned an error. The message has all causes.
+    #[error("{}", describe_failure(method, &**source))]
+    Failed {
+        /// The name of the method.
+        method: &'static str,
+        /// The error of the application.
+        source: Box<dyn Error + Send + Sync>,
+    },
+    /// A command has failed, so the open transaction cannot be committed.
+    #[error("at index {index}, {source}")]
+    NotApplied {
+        /// The index of the command's batch.
+        index: u64,
+        /// The failure, which every later commit reports again.
+        source: Arc<Self>,
+    },
+    /// The records are corrupt.
+    #[error(
+        "its records do not match their checksum; move it away, and the node rebuilds it from its \
+         log or from a peer, or else restore a backup"
+    )]
+    ChecksumMismatch,
+    /// The state machine cannot restore its own records.
+    #[error("{}", .0.problem)]
+    MachineRecords(RestoreError),
+    /// The database is not open.
+    #[error("the database is not open")]
+    NotOpen,
+    /// The state machine does not implement [`OwnDisk::reopen`].
+    #[error("the database cannot be opened again")]
+    CannotReopen,
+}
+
+impl DatabaseError {
+    /// Returns a function that wraps an error of the application's `method`.
+    pub fn failed(method: &'static str) -> impl FnOnce(Box<dyn Error + Send + Sync>) -> Self {
+        move |source| Self::Failed { method, source }
+    }
+}
+
+fn describe_failure(method: &str, error: &(dyn Error + 'static)) -> String {
+    let mut message = format!("`{method}` returned: {error}");
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+        let cause = cause.to_string();
+        if !message.contains(&cause) {
+            message = format!("{message}: {cause}");
+        }
+    }
+    message
 }
 
 /// Answers queries from the databases of a node.

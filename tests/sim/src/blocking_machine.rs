@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_conformance::database::{Redb, RedbQuery};
-use quorate_replicator::support::own_disk::{Directory, Export, OwnDisk, Readers};
+use quorate_replicator::support::own_disk::{DatabaseError, Directory, Export, OwnDisk, Readers};
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Frame, LogTime, Outcomes, Pair, RestoreError,
     StateMachine,
@@ -57,17 +57,23 @@ impl BlockingMachine {
         Box::new(Self { machine, always_blocks, disk, database: None, commits })
     }
 
-    fn call<T>(&mut self, call: impl FnOnce(&mut Redb) -> DatabaseResult<T>) -> Result<T, String> {
-        call(self.database.as_mut().expect("the database is open")).map_err(|it| it.to_string())
+    fn call<T>(
+        &mut self,
+        method: &'static str,
+        call: impl FnOnce(&mut Redb) -> DatabaseResult<T>,
+    ) -> Result<T, DatabaseError> {
+        call(self.database.as_mut().expect("the database is open"))
+            .map_err(DatabaseError::failed(method))
     }
 
     /// Fills the namespaces from the database.
-    fn load(&mut self) -> Result<(), String> {
-        let pairs = self.call(|redb| Redb::query(&redb.reader()?, RedbQuery::default()))?;
+    fn load(&mut self) -> Result<(), DatabaseError> {
+        let pairs =
+            self.call("query", |redb| Redb::query(&redb.reader()?, RedbQuery::default()))?;
         if pairs.is_empty() {
             return Ok(());
         }
-        self.machine.restore(&mut Listed(pairs.into_iter())).map_err(|error| error.to_string())
+        self.machine.restore(&mut Listed(pairs.into_iter())).map_err(DatabaseError::MachineRecords)
     }
 }
 
@@ -122,32 +128,33 @@ impl StateMachine for BlockingMachine {
 }
 
 impl OwnDisk for BlockingMachine {
-    fn open(&mut self, _: Directory) -> Result<Vec<(Bytes, Bytes)>, String> {
+    fn open(&mut self, _: Directory) -> Result<Vec<(Bytes, Bytes)>, DatabaseError> {
         let disk = self.disk.as_ref().expect("the machine has a database");
-        self.database = Some(Redb::open_on(disk, DIRECTORY).map_err(|error| error.to_string())?);
+        self.database =
+            Some(Redb::open_on(disk, DIRECTORY).map_err(DatabaseError::failed("open"))?);
         self.load()?;
-        let records = self.call(Redb::records)?.into_iter();
+        let records = self.call("records", Redb::records)?.into_iter();
         Ok(records.map(|(key, value)| (key.into(), value.into())).collect())
     }
 
-    fn commit(&mut self, records: &[Pair]) -> Result<(), String> {
+    fn commit(&mut self, records: &[Pair]) -> Result<(), DatabaseError> {
         let changes = self.machine.begin_checkpoint();
-        self.call(|redb| redb.change(changes).and_then(|()| redb.commit(records)))?;
+        self.call("commit", |redb| redb.change(changes).and_then(|()| redb.commit(records)))?;
         self.commits = self.commits.map(|commits| (commits + 1) % DURABLE_INTERVAL);
         if self.commits == Some(0) { self.flush() } else { Ok(()) }
     }
 
-    fn flush(&mut self) -> Result<(), String> {
-        self.call(Redb::flush)
+    fn flush(&mut self) -> Result<(), DatabaseError> {
+        self.call("flush", Redb::flush)
     }
 
-    fn snapshot(&mut self) -> Result<Export, String> {
-        let snapshot = self.call(Redb::snapshot)?;
-        Ok(Box::new(|writer| snapshot(writer).map_err(|error| error.to_string())))
+    fn snapshot(&mut self) -> Result<Export, DatabaseError> {
+        let snapshot = self.call("snapshot", Redb::snapshot)?;
+        Ok(Box::new(|writer| snapshot(writer).map_err(DatabaseError::failed("snapshot"))))
     }
 
-    fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), String> {
-        self.call(|redb| redb.install(snapshot, records))?;
+    fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), DatabaseError> {
+        self.call("install", |redb| redb.install(snapshot, records))?;
         self.load()
     }
 

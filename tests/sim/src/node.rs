@@ -602,7 +602,7 @@ impl Node {
             }
             Some(Err(cause)) => {
                 self.has_failed_export = true;
-                self.core.export_failed(now, cause);
+                self.core.export_failed(now, cause.to_string());
                 store_position(&self.checkpoints, &write)
             }
             None if self.workload == Workload::Database => {

@@ -163,7 +163,7 @@ impl Admission {
             return Err(too_large("list of frames", frames.len(), PROPOSE_MANY_MAX));
         }
         if frames.iter().any(|hashed| hashed.frame.signed.is_some()) {
-            check_signed_runs(frames).map_err(|reason| ProposeError::Invalid { reason })?;
+            check_signed_runs(frames)?;
         }
         let Load { frames: waiting, mut bytes } = load;
         for HashedFrame { frame, .. } in frames {
@@ -230,12 +230,13 @@ fn settles_itself(frame: &Frame) -> ProposeError {
 }
 
 /// Checks that each signed run in `frames` is complete and fits in a batch.
-fn check_signed_runs(frames: &[HashedFrame]) -> Result<(), String> {
+fn check_signed_runs(frames: &[HashedFrame]) -> Result<(), ProposeError> {
+    let invalid = |reason| Err(ProposeError::Invalid { reason });
     let mut rest = frames;
     while let Some(HashedFrame { frame: first, .. }) = rest.first() {
         let length = first.run();
         let Some((run, others)) = rest.split_at_checked(length) else {
-            return Err(format!(
+            return invalid(format!(
                 "the signature of {} covers {length} frames, but only {} were given; propose all \
                  frames of a signed run in one call",
                 first.id,
@@ -244,7 +245,7 @@ fn check_signed_runs(frames: &[HashedFrame]) -> Result<(), String> {
         };
         let signature = first.signed.as_ref().map_or(0, |signed| signed.size());
         if signature > RUN_SIGNATURE_BYTES_MAX {
-            return Err(format!(
+            return invalid(format!(
                 "the key and the signature of {} have {signature} bytes; the limit is \
                  {RUN_SIGNATURE_BYTES_MAX}",
                 first.id
@@ -252,14 +253,14 @@ fn check_signed_runs(frames: &[HashedFrame]) -> Result<(), String> {
         }
         let bytes: usize = run.iter().map(|hashed| hashed.frame.cost()).sum();
         if length > 1 && (length > RUN_FRAMES_MAX || bytes > RUN_BYTES_MAX) {
-            return Err(format!(
+            return invalid(format!(
                 "the signature of {} covers {length} frames totalling {bytes} bytes; the limit is \
                  {RUN_FRAMES_MAX} frames and {RUN_BYTES_MAX} bytes",
                 first.id
             ));
         }
         if let Some(within) = run.iter().skip(1).find(|hashed| hashed.frame.signed.is_some()) {
-            return Err(format!(
+            return invalid(format!(
                 "{} is signed but is already covered by another signature; signed runs must not \
                  overlap",
                 within.frame.id

@@ -30,7 +30,7 @@ impl LocalMetadata {
             [] => Ok(Self::default()),
             // Older checkpoints contain only the state metadata, encoded as a map.
             [0x80..=0x8f | 0xde | 0xdf, ..] => Ok(Self { state: bytes.to_vec(), log: Vec::new() }),
-            _ => msgpack::decode_all(bytes).map_err(RestoreError::new),
+            _ => msgpack::decode_all(bytes).map_err(|error| RestoreError::new(error.to_string())),
         }
     }
 }
@@ -40,7 +40,7 @@ pub(crate) fn decode_omissions(state: &[u8]) -> Result<BTreeMap<Index, Vec<u32>>
     match state {
         // The checkpoint came from another node, so it has no data about the local log.
         [] => Ok(BTreeMap::new()),
-        state => msgpack::decode_all(state).map_err(RestoreError::new),
+        state => msgpack::decode_all(state).map_err(|error| RestoreError::new(error.to_string())),
     }
 }
 

@@ -67,7 +67,7 @@ impl<C: Responders> HostCore<C> {
                 self.state.take_back(*state);
                 match export.transpose() {
                     Ok(export) => self.jobs.export = export,
-                    Err(cause) => self.export_failed(now, cause),
+                    Err(cause) => self.export_failed(now, cause.to_string()),
                 }
                 self.store_checkpoint(now, taken, effects);
             }

@@ -173,7 +173,7 @@ impl<C: Responders> HostCore<C> {
                 let Effects { chunks, over, .. } = effects;
                 if let Err(cause) = self.subscriptions.fetched(id, fetched, &retained, chunks, over)
                 {
-                    self.fail(cause, effects);
+                    self.fail(cause.to_string(), effects);
                 }
             }
         }

@@ -6,7 +6,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::{Buf as _, Bytes};
-use quorate_replicator::CheckpointReader;
+use quorate_replicator::{CheckpointReader, RestoreError};
 
 /// A chunk and its key just fill a page of the checkpoint file, whose size is a power of two. Seals
 /// depend on it, so it must not change.
@@ -63,7 +63,7 @@ pub(super) struct ChunkReader<'a> {
     pairs: &'a mut dyn CheckpointReader,
     chunk: Bytes,
     /// The next chunk that is not empty, or the error that has ended the stream.
-    ahead: Result<Option<Bytes>, String>,
+    ahead: Result<Option<Bytes>, RestoreError>,
 }
 
 impl<'a> ChunkReader<'a> {
@@ -73,9 +73,9 @@ impl<'a> ChunkReader<'a> {
     }
 }
 
-fn next_chunk(pairs: &mut dyn CheckpointReader) -> Result<Option<Bytes>, String> {
+fn next_chunk(pairs: &mut dyn CheckpointReader) -> Result<Option<Bytes>, RestoreError> {
     loop {
-        match pairs.next().map_err(|error| error.problem)? {
+        match pairs.next()? {
             Some((_, chunk)) if chunk.is_empty() => {}
             pair => return Ok(pair.map(|(_, chunk)| chunk)),
         }
@@ -90,7 +90,7 @@ impl Read for ChunkReader<'_> {
             self.chunk = next.clone();
             self.ahead = next_chunk(self.pairs);
         }
-        self.ahead.as_ref().map_err(|problem| io::Error::other(problem.clone()))?;
+        self.ahead.as_ref().map_err(|error| io::Error::other(error.problem.clone()))?;
         let length = buffer.len().min(self.chunk.len());
         self.chunk.copy_to_slice(&mut buffer[..length]);
         Ok(length)
@@ -99,8 +99,6 @@ impl Read for ChunkReader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_replicator::RestoreError;
-
     use super::*;
 
     /// Pairs, and whether they end with an error.

@@ -10,7 +10,7 @@ use quorate_replicator::support::own_disk::OwnDisk;
 use quorate_replicator::{GroupId, OpenError, StateMachine};
 use quorate_storage::{CheckpointMeta, CheckpointStore, CheckpointWrite, DataDir, Hex, Index};
 
-use super::records::{Head, Records, Stamp};
+use super::records::{Head, Records, RecordsError, Stamp};
 use super::storing::{holds_export, install_export, store_export, store_position};
 use crate::checkpoints::compaction::Piece;
 use crate::checkpoints::local_metadata::LocalMetadata;
@@ -192,17 +192,15 @@ impl OpenDatabase {
     }
 
     /// Calls the database, and reports its error or panic.
-    fn call<T>(
+    fn call<T, E: Display>(
         &self,
         machine: &mut dyn StateMachine,
-        call: impl FnOnce(&mut dyn OwnDisk) -> Result<T, String>,
+        call: impl FnOnce(&mut dyn OwnDisk) -> Result<T, E>,
     ) -> Result<T, OpenError> {
         let database = machine.own_disk().expect("the machine has a database");
-        let called = catch_panic(|| call(database));
-        called
-            .map_err(|panic| format!("a panic: {panic}"))
-            .flatten()
-            .map_err(|it| self.unusable(it))
+        catch_panic(|| call(database))
+            .map_err(|panic| self.unusable(format_args!("a panic: {panic}")))?
+            .map_err(|error| self.unusable(error))
     }
 
     fn unusable(&self, problem: impl Display) -> OpenError {
@@ -225,7 +223,7 @@ fn meta_of(head: Head, omissions: &BTreeMap<Index, Vec<u32>>, log: Vec<Piece>) -
 /// Returns the checkpoint at the last commit of a database with these records, if it has one.
 pub(crate) fn last_commit(
     records: Vec<(Bytes, Bytes)>,
-) -> Result<Option<RecoveredCheckpoint>, String> {
+) -> Result<Option<RecoveredCheckpoint>, RecordsError> {
     Ok(Records::decode(records)?.map(|Records { head, omissions, sessions }| {
         RecoveredCheckpoint::of_database(meta_of(head, &omissions, Vec::new()), sessions)
     }))

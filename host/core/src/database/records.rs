@@ -64,6 +64,19 @@ pub(crate) fn omission_record(index: Index, slots: Option<&[u32]>) -> Pair {
     Pair { key: key.into(), value: slots.map(|slots| msgpack::encode(&slots).into()) }
 }
 
+/// Why the records of a database cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecordsError {
+    #[error(transparent)]
+    Malformed(#[from] msgpack::DecodeError),
+    #[error("a newer version may have written them")]
+    UnknownFormat,
+    #[error("a key has the wrong length")]
+    KeyLength,
+    #[error("the position is missing")]
+    NoHead,
+}
+
 /// All records of a database.
 #[derive(Debug)]
 pub(super) struct Records {
@@ -75,7 +88,7 @@ pub(super) struct Records {
 
 impl Records {
     /// Returns `None` for a database that has never committed.
-    pub(super) fn decode(pairs: Vec<(Bytes, Bytes)>) -> Result<Option<Self>, String> {
+    pub(super) fn decode(pairs: Vec<(Bytes, Bytes)>) -> Result<Option<Self>, RecordsError> {
         if pairs.is_empty() {
             return Ok(None);
         }
@@ -83,9 +96,9 @@ impl Records {
         for (key, value) in pairs {
             match (&key[..], &value[..]) {
                 ([HEAD_KEY], [FORMAT, encoded @ ..]) => head = Some(msgpack::decode_all(encoded)?),
-                ([HEAD_KEY], _) => return Err("a newer version may have written them".into()),
+                ([HEAD_KEY], _) => return Err(RecordsError::UnknownFormat),
                 ([OMISSION_KEY, index @ ..], slots) => {
-                    let index = index.try_into().map_err(|_| "a key has the wrong length")?;
+                    let index = index.try_into().map_err(|_| RecordsError::KeyLength)?;
                     omissions.insert(Index::from_be_bytes(index), msgpack::decode_all(slots)?);
                 }
                 ([CHECKSUM_KEY], _) => {}
@@ -94,7 +107,7 @@ impl Records {
             }
         }
         sessions.sort_unstable();
-        Ok(Some(Self { head: head.ok_or("the position is missing")?, omissions, sessions }))
+        Ok(Some(Self { head: head.ok_or(RecordsError::NoHead)?, omissions, sessions }))
     }
 }
 

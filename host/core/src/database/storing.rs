@@ -2,8 +2,8 @@
 
 use std::io;
 
-use quorate_replicator::support::own_disk::{Export, OwnDisk};
-use quorate_replicator::{GroupId, Pair, planted};
+use quorate_replicator::support::own_disk::{DatabaseError, Export, OwnDisk};
+use quorate_replicator::{GroupId, Pair, RestoreError, planted};
 use quorate_storage::{Changes, CheckpointError, CheckpointStore, CheckpointWrite, Summary};
 
 use super::chunks::{ChunkReader, ChunkWriter};
@@ -12,6 +12,24 @@ use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::legacy;
 use crate::state::checkpoint_protocol;
+
+/// Why the export of a database was not stored or installed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExportError {
+    /// The database has failed.
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+    /// The checkpoint store has failed.
+    #[error(transparent)]
+    Store(#[from] CheckpointError),
+    /// The last chunk was not written.
+    #[error(transparent)]
+    Write(io::Error),
+    /// The stored export cannot be read.
+    #[error("{}", .0.problem)]
+    Unreadable(#[from] RestoreError),
+}
 
 /// Returns whether the checkpoint of a database is an export, and not only a position.
 pub const fn holds_export(summary: &Summary) -> bool {
@@ -47,9 +65,8 @@ pub fn store_export(
     write: &CheckpointWrite,
     export: Export,
     is_abandoned: &dyn Fn() -> bool,
-) -> Result<(), String> {
-    let failed = |error: CheckpointError| error.to_string();
-    let mut draft = store.draft().map_err(failed)?;
+) -> Result<(), ExportError> {
+    let mut draft = store.draft()?;
     let mut writer = ChunkWriter::new(|key, chunk| {
         if is_abandoned() {
             return Err(io::Error::other("the node is closing"));
@@ -57,9 +74,9 @@ pub fn store_export(
         draft.put(vec![(key, Some(chunk))], Changes::new()).map_err(io::Error::other)
     });
     export(&mut writer)?;
-    writer.finish().map_err(|error| error.to_string())?;
-    draft.put(Changes::new(), write.host_pairs.clone()).map_err(failed)?;
-    store.replace(draft, write.meta.clone()).map_err(failed)
+    writer.finish().map_err(ExportError::Write)?;
+    draft.put(Changes::new(), write.host_pairs.clone())?;
+    Ok(store.replace(draft, write.meta.clone())?)
 }
 
 /// Replaces the content of a database with an export. Returns what a core restores afterwards.
@@ -72,20 +89,19 @@ pub fn install_export(
     database: &mut dyn OwnDisk,
     mut export: RecoveredCheckpoint,
     stamp: Stamp,
-) -> Result<RecoveredCheckpoint, String> {
+) -> Result<RecoveredCheckpoint, ExportError> {
     let (meta, stored) = (export.meta().clone(), export.stored());
     let mut sessions = Vec::new();
-    while let Some(pair) = stored.host.next().map_err(|error| error.problem)? {
+    while let Some(pair) = stored.host.next()? {
         sessions.push(pair);
     }
-    let own = LocalMetadata::decode(&meta.own).and_then(|own| decode_omissions(&own.state));
-    let omissions = own.map_err(|error| error.problem)?;
+    let omissions = decode_omissions(&LocalMetadata::decode(&meta.own)?.state)?;
     let (index, history, mark, metadata) = (meta.index, meta.state, stored.mark, stored.words);
     let head = Head { stamp, group: group.number(), index, history, mark, metadata };
     let omissions = omissions.iter().map(|(index, slots)| omission_record(*index, Some(slots)));
     let mut records: Vec<_> = [head.record()].into_iter().chain(omissions).collect();
     records.extend(sessions.iter().map(|(key, value)| Pair::put(key.clone(), value.clone())));
-    let protocol = checkpoint_protocol(&head.metadata).map_err(|error| error.problem)?;
+    let protocol = checkpoint_protocol(&head.metadata)?;
     if !legacy::lacks_database_checksum(protocol) {
         // The machine has seen no batch yet, so this asks it for the checksum.
         records.push(Pair::put(vec![CHECKSUM_KEY], Vec::new()));

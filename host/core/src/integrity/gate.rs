@@ -47,7 +47,7 @@ impl Gate {
 
     /// Returns the digests of the checkpoint that has just been stored, if it has any.
     pub(super) fn take_digests(&mut self) -> Option<Digests> {
-        self.review.take()?.get()?.clone().ok()
+        self.review.take()?.get()?.as_ref().ok().cloned()
     }
 
     pub(super) fn rejection(&self) -> Option<&str> {

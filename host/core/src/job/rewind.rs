@@ -5,16 +5,17 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, HistoryHash};
-use quorate_replicator::planted;
-use quorate_storage::{Entry, Index};
+use quorate_replicator::support::own_disk::DatabaseError;
+use quorate_replicator::{RestoreError, planted};
+use quorate_storage::{Entry, Index, LogError};
 
 use crate::checkpoints::recovered::RecoveredCheckpoint;
-use crate::database::{Stamp, last_commit};
+use crate::database::{RecordsError, Stamp, last_commit};
 use crate::state::GroupState;
-use crate::state::apply::Unanswered;
+use crate::state::apply::{ApplyError, Unanswered};
 
 /// Returns the first entries of a range of the log.
-pub type ReadLog = Box<dyn FnMut(Range<Index>) -> Result<Vec<Entry>, String> + Send>;
+pub type ReadLog = Box<dyn FnMut(Range<Index>) -> Result<Vec<Entry>, LogError> + Send>;
 
 pub(crate) struct Rewind {
     pub(crate) checkpoint: Option<RecoveredCheckpoint>,
@@ -25,8 +26,27 @@ pub(crate) struct Rewind {
     pub(crate) target: (HistoryHash, Bytes),
 }
 
+/// Why the state cannot be rebuilt.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RewindError {
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+    #[error(transparent)]
+    Records(#[from] RecordsError),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    #[error("the log has a gap")]
+    Gap,
+    #[error("the log gives another history the second time")]
+    OtherHistory,
+}
+
 impl Rewind {
-    pub(crate) fn run(self, state: &mut GroupState, stamp: Stamp) -> Result<(), String> {
+    pub(crate) fn run(self, state: &mut GroupState, stamp: Stamp) -> Result<(), RewindError> {
         let Self { mut checkpoint, mut read, recent, target: (target, mark) } = self;
         if state.has_database() {
             planted!(RewindKeepsWrites, state.database().commit(&[])?);
@@ -36,24 +56,25 @@ impl Rewind {
             Some(checkpoint) => state.restore(checkpoint.stored()).map(drop),
             None => state.restore_origin(),
         };
-        restored.map_err(|error| error.to_string())?;
+        restored?;
         let (from, mut decoder) = (state.applied(), BatchDecoder::default());
         let end_of_log = recent.first().map_or(target.index + 1, |entry| entry.index);
         let mut apply = |state: &mut GroupState, entries: Vec<Entry>| {
             let mut entries = entries.into_iter().filter(|entry| entry.index > from);
-            entries
-                .try_for_each(|entry| Unanswered::apply(&entry, &mut decoder, state).map(drop))
-                .map_err(|error| error.to_string())
+            entries.try_for_each(|entry| Unanswered::apply(&entry, &mut decoder, state).map(drop))
         };
         while state.applied() + 1 < end_of_log {
             let entries = Some(read(state.applied() + 1..end_of_log)?).filter(|it| !it.is_empty());
-            apply(state, entries.ok_or("the log has a gap")?)?;
+            apply(state, entries.ok_or(RewindError::Gap)?)?;
         }
         apply(state, recent)?;
         if state.history_hash() != target {
-            return Err("the log gives another history the second time".into());
+            return Err(RewindError::OtherHistory);
         }
-        if state.has_database() && from < target.index { state.commit(stamp, mark) } else { Ok(()) }
+        if state.has_database() && from < target.index {
+            state.commit(stamp, mark)?;
+        }
+        Ok(())
     }
 }
 

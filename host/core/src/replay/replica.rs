@@ -2,6 +2,7 @@
 
 use quorate_driver_api::{BatchDecoder, DecodedBatch, HistoryHash, ProtocolVersion, StateHash};
 use quorate_replicator::application::Application;
+use quorate_replicator::support::own_disk::DatabaseError;
 use quorate_replicator::{
     Commit, Decision, Frame, FrameRole, GroupId, LogTime, NodeId, Position, Rejection, Reply,
     RestoreError, StateMachine, Timeline,
@@ -13,9 +14,9 @@ use crate::frames::hashed_frame::HashedFrame;
 use crate::frames::pool::Pool;
 use crate::frames::preview::Preview;
 use crate::hand_over::{self, HandOver, HandOverError};
-use crate::panics::{catch_panic, panic_at};
+use crate::panics::{CaughtPanic, catch_panic, panic_at};
 use crate::start::StoredCheckpoint;
-use crate::state::apply::apply;
+use crate::state::apply::{ApplyError, apply};
 use crate::state::other_outcomes::OtherOutcomes;
 use crate::state::results::Past;
 use crate::state::sessions::SessionLimits;
@@ -25,6 +26,21 @@ use crate::state::{FIRST_EPOCH, GroupState};
 #[derive(Debug)]
 pub struct ReplayReplica {
     state: GroupState,
+}
+
+/// Why a [`ReplayReplica`] cannot apply an entry.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct AdvanceError(Cause);
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("the log after index {after} is missing")]
+    Gap { after: Index },
+    #[error("{}", panic_at(*index, &source.message))]
+    Panicked { index: Index, source: CaughtPanic },
+    #[error(transparent)]
+    NotApplied(ApplyError),
 }
 
 /// Why a batch could not be applied, and the frames that can be the cause.
@@ -99,16 +115,16 @@ impl ReplayReplica {
     /// # Errors
     ///
     /// The entry is not the next one, or a node would stop at it. The replica is then unusable.
-    pub fn advance(&mut self, entry: &Entry) -> Result<(), String> {
+    pub fn advance(&mut self, entry: &Entry) -> Result<(), AdvanceError> {
         if entry.index.checked_sub(1) != Some(self.applied()) {
-            return Err(format!("the log after index {} is missing", self.applied()));
+            return Err(AdvanceError(Cause::Gap { after: self.applied() }));
         }
         let (mut decoder, mut pool) = (BatchDecoder::default(), Pool::default());
         catch_panic(|| {
             apply(entry, &mut decoder, &mut self.state, &mut pool, &mut Vec::new(), false)
         })
-        .map_err(|message| panic_at(entry.index, &message))?
-        .map_err(|error| error.to_string())?;
+        .map_err(|source| AdvanceError(Cause::Panicked { index: entry.index, source }))?
+        .map_err(|error| AdvanceError(Cause::NotApplied(error)))?;
         // No subscriber reads this log.
         self.state.trim(entry.index);
         Ok(())
@@ -154,7 +170,7 @@ impl ReplayReplica {
         match catch_panic(|| self.apply_frames(log_time, &mut frames)) {
             Ok(Ok(())) => Ok(frames),
             Ok(Err(failed)) => Err(failed),
-            Err(message) => {
+            Err(CaughtPanic { message }) => {
                 frames.retain(|replayed| replayed.frame.role() == FrameRole::Mutation);
                 Err((DifferenceKind::Panic { message }, frames))
             }
@@ -174,7 +190,9 @@ impl ReplayReplica {
         }
         let hashed = frames.iter().map(|replayed| HashedFrame::lazy(replayed.frame.clone()));
         let applied = self.state.apply(self.applied() + 1, log_time, hashed);
-        let failed = |message| (DifferenceKind::Panic { message }, Vec::new());
+        let failed = |error: DatabaseError| {
+            (DifferenceKind::Panic { message: error.to_string() }, Vec::new())
+        };
         self.state.commit_copy().map_err(failed)?;
         let mut frames = frames.iter_mut();
         self.state.decisions(&applied, |_, decision| {

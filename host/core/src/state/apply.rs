@@ -4,7 +4,8 @@ use bytes::Bytes;
 use quorate_driver_api::{
     BatchDecoder, BatchError, DecodedBatch, HISTORY_ADVICE, Placed, StateHash, batch_protocol,
 };
-use quorate_replicator::{BatchFrame, Decision, LogTime, Position, ProposeError};
+use quorate_replicator::support::own_disk::DatabaseError;
+use quorate_replicator::{BatchFrame, Decision, LogTime, Position, ProposeError, RestoreError};
 use quorate_storage::{Body, Entry, Index};
 use tracing::{Level, enabled, trace, trace_span};
 
@@ -41,8 +42,11 @@ pub(crate) enum ApplyError {
         Past::ADVICE
     )]
     OtherBuild { steps: String },
-    #[error("{0}")]
-    NotCommitted(String),
+    #[error(transparent)]
+    NotCommitted(DatabaseError),
+    /// The application cannot take the results that another build has recorded.
+    #[error("{}", .0.problem)]
+    ResultsNotTaken(RestoreError),
 }
 
 /// A summary of an applied batch.

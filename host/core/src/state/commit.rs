@@ -1,7 +1,7 @@
 //! The steps of a state whose machine has a [database](crate::database).
 
 use bytes::Bytes;
-use quorate_replicator::support::own_disk::{Export, OwnDisk};
+use quorate_replicator::support::own_disk::{DatabaseError, Export, OwnDisk};
 use quorate_replicator::{GroupId, planted};
 
 use super::{GroupState, SESSION_KEY, StateCheckpoint};
@@ -25,7 +25,7 @@ impl GroupState {
 
     /// Commits the batches of a job, with all that the host needs to resume after them. `mark` was
     /// delivered with the last one.
-    pub(crate) fn commit(&mut self, stamp: Stamp, mark: Bytes) -> Result<(), String> {
+    pub(crate) fn commit(&mut self, stamp: Stamp, mark: Bytes) -> Result<(), DatabaseError> {
         let (group, index, history) = (self.group.number(), self.applied(), self.history.hash());
         let head = Head { stamp, group, index, history, mark, metadata: self.metadata().into() };
         let mut records = vec![head.record()];
@@ -43,12 +43,12 @@ impl GroupState {
 
     /// Commits a batch that was applied outside of a job, if the machine has a database. That is a
     /// temporary copy, which no node resumes from, so it needs no records.
-    pub(crate) fn commit_copy(&mut self) -> Result<(), String> {
+    pub(crate) fn commit_copy(&mut self) -> Result<(), DatabaseError> {
         if self.has_database() { self.database().commit(&[]) } else { Ok(()) }
     }
 
     /// Returns a checkpoint that holds only the position, once the database has flushed it.
-    pub(crate) fn flush(&mut self) -> Result<StateCheckpoint, String> {
+    pub(crate) fn flush(&mut self) -> Result<StateCheckpoint, DatabaseError> {
         let flush = |database: &mut dyn OwnDisk| {
             planted!(TrimmedUnflushed, return Ok(()));
             database.flush()
@@ -58,7 +58,7 @@ impl GroupState {
     }
 
     /// Returns a checkpoint with all sessions, and the export of the database's content.
-    pub(crate) fn export(&mut self) -> Result<(StateCheckpoint, Export), String> {
+    pub(crate) fn export(&mut self) -> Result<(StateCheckpoint, Export), DatabaseError> {
         let export = self.database().snapshot()?;
         let own = self.database().machine_records().into_iter();
         let host = Box::new(own.chain(self.sessions.all().pairs(SESSION_KEY)));

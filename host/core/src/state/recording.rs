@@ -22,9 +22,7 @@ impl GroupState {
                 goes_on.then_some(()).ok_or(ApplyError::OtherHistory { index, at: index })?;
             }
             Some(taken) if !taken.values.is_empty() => {
-                application
-                    .take_results(&taken.values)
-                    .map_err(|it| ApplyError::NotCommitted(it.problem))?;
+                application.take_results(&taken.values).map_err(ApplyError::ResultsNotTaken)?;
             }
             _ => {}
         }

@@ -21,7 +21,7 @@ use crate::frames::content::Content;
 use crate::legacy;
 use crate::state::frame_outcome::FrameOutcome;
 use session::{GroupPosition, Outcome, Session};
-use stored::{SessionChanges, StoredSession, Written};
+use stored::{SessionChanges, StoredSession, StoredSessionError, Written};
 use tracked::TrackedSession;
 
 pub use limits::SessionLimits;
@@ -344,10 +344,13 @@ impl Sessions {
 
     /// Restores one session from a checkpoint.
     pub(crate) fn restore(&mut self, id: &[u8], bytes: &[u8]) -> Result<(), RestoreError> {
-        let damaged = |problem: String| RestoreError::new(format!("session {id:02x?}: {problem}"));
-        let id = <[u8; 16]>::try_from(id).map_err(|_| damaged("its id is not 16 bytes".into()))?;
+        let damaged = |problem: StoredSessionError| {
+            RestoreError::new(format!("session {id:02x?}: {problem}"))
+        };
+        let id = <[u8; 16]>::try_from(id).map_err(|_| damaged(StoredSessionError::IdLength))?;
         let id = SessionId::new(id);
-        let stored: StoredSession<'_> = msgpack::decode_all(bytes).map_err(damaged)?;
+        let stored: StoredSession<'_> =
+            msgpack::decode_all(bytes).map_err(|error| damaged(error.into()))?;
         if let Some(at) = stored.ended_at() {
             self.ended.insert(id, Tombstone { at, changed: false });
             self.by_end.insert((at, id));

@@ -1,7 +1,7 @@
 //! The part of the history that subscribers can still read.
 
 use bytes::Bytes;
-use quorate_driver_api::DecodedBatch;
+use quorate_driver_api::{BatchError, DecodedBatch};
 use quorate_replicator::planted;
 use quorate_replicator::{Accepted, Cursor, Position, SubscribeError};
 use quorate_storage::{Body, Entry, Index};
@@ -18,6 +18,14 @@ pub(crate) struct Retained<'a> {
     pub(crate) log: &'a LogProgress,
     /// The index of the newest stored checkpoint, or 0 if there is none.
     pub(crate) checkpoint: Index,
+}
+
+/// An entry of the log whose batch cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+#[error("entry {index} of the log cannot be read: {source}")]
+pub(crate) struct UnreadableEntry {
+    index: Index,
+    source: BatchError,
 }
 
 impl Retained<'_> {
@@ -91,15 +99,15 @@ impl Retained<'_> {
     pub(super) fn batches(
         &self,
         entries: Vec<(Entry, Bytes)>,
-    ) -> Result<Vec<(Index, Vec<Accepted>)>, String> {
+    ) -> Result<Vec<(Index, Vec<Accepted>)>, UnreadableEntry> {
         let decided = entries.into_iter().map(|(entry, _)| self.log.decided_entry(entry));
         decided.map(|entry| Ok((entry.index, self.accepted(&entry)?))).collect()
     }
 
-    fn accepted(&self, entry: &Entry) -> Result<Vec<Accepted>, String> {
+    fn accepted(&self, entry: &Entry) -> Result<Vec<Accepted>, UnreadableEntry> {
         let Body::Frames(bytes) = &entry.body else { return Ok(Vec::new()) };
         let batch = DecodedBatch::decode(bytes)
-            .map_err(|error| format!("entry {} of the log cannot be read: {error}", entry.index))?;
+            .map_err(|source| UnreadableEntry { index: entry.index, source })?;
         let omitted = self.state.omitted(entry.index);
         let frames =
             (0..).zip(batch.frames).filter(|(slot, _)| omitted.binary_search(slot).is_err());

@@ -47,6 +47,20 @@ const BLOCKED: &str = "a call of the state machine blocks all groups";
 /// How long the frame that ends a dropped session may wait, for example for an election.
 const END_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A call names a group that the node does not have.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no {group}; groups are numbered below {groups}")]
+struct UnknownGroup {
+    group: GroupId,
+    groups: u32,
+}
+
+impl From<UnknownGroup> for AdminError {
+    fn from(error: UnknownGroup) -> Self {
+        Self::Refused { reason: error.to_string() }
+    }
+}
+
 /// One node with its groups.
 #[derive(Debug)]
 pub(crate) struct HostNode {
@@ -124,11 +138,11 @@ impl HostNode {
     }
 
     /// Returns the index of `group`, or an error if it does not exist.
-    fn existing(&self, group: GroupId) -> Result<usize, String> {
+    fn existing(&self, group: GroupId) -> Result<usize, UnknownGroup> {
         if group.number() < self.groups {
             return Ok(group.number() as usize);
         }
-        Err(format!("there is no {group}; groups are numbered below {}", self.groups))
+        Err(UnknownGroup { group, groups: self.groups })
     }
 
     fn deadline(&self, within: Duration) -> Duration {
@@ -312,7 +326,7 @@ impl Backend for HostNode {
         let outcome = closed.wait_for(Option::is_some).await;
         match outcome.expect("self owns the sender").clone().expect("wait_for returned Some") {
             Ok(()) => Ok(()),
-            Err(cause) => Err(CloseError::Faulted { cause }),
+            Err(error) => Err(CloseError::Faulted { cause: error.to_string() }),
         }
     }
 
@@ -376,17 +390,17 @@ impl Admin for HostNode {
         to: NodeId,
         within: Duration,
     ) -> Result<(), AdminError> {
-        let group = self.existing(group).map_err(|reason| AdminError::Refused { reason })?;
+        let group = self.existing(group)?;
         self.ask_engine(group, EngineRequest::Transfer(to), self.deadline(within)).await
     }
 
     async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        let group = self.existing(group).map_err(|reason| AdminError::Refused { reason })?;
+        let group = self.existing(group)?;
         self.ask_engine(group, EngineRequest::Campaign, self.deadline(within)).await
     }
 
     async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
-        let group = self.existing(group).map_err(|reason| AdminError::Refused { reason })?;
+        let group = self.existing(group)?;
         let deadline = self.deadline(within);
         self.ask_group(group, deadline, |responder| ForGroup::Compare(deadline, responder)).await
     }
@@ -459,7 +473,9 @@ impl Admin for HostNode {
     }
 
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
-        let group_index = self.existing(group).map_err(|reason| ReadError::NoProof { reason })?;
+        let group_index = self
+            .existing(group)
+            .map_err(|error| ReadError::NoProof { reason: error.to_string() })?;
         let refused = |refused| self.read_refused(refused);
         let make_command = |responder| ForGroup::Decided(index, responder);
         match self.request(group_index, make_command, refused, ReadError::Closed).await? {
@@ -479,7 +495,9 @@ impl Admin for HostNode {
         group: GroupId,
         after: u64,
     ) -> Result<Vec<DecidedBatch>, ReadError> {
-        let group_index = self.existing(group).map_err(|reason| ReadError::NoProof { reason })?;
+        let group_index = self
+            .existing(group)
+            .map_err(|error| ReadError::NoProof { reason: error.to_string() })?;
         let refused = |refused| self.read_refused(refused);
         let make_command = |responder| ForGroup::MemberBatches(after, responder);
         self.request(group_index, make_command, refused, ReadError::Closed).await

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use quorate_host_core::{
-    GroupStores, RecoveredCheckpoint, Stamp, Stores, catch_panic, install_export,
+    ExportError, GroupStores, RecoveredCheckpoint, Stamp, Stores, catch_panic, install_export,
 };
+use quorate_replicator::support::own_disk::DatabaseError;
 use quorate_replicator::{Env, GroupId, OpenError, StateMachine};
 use quorate_storage::{CheckpointMode, CheckpointStore, DataMode, RealDisk};
 
@@ -67,6 +68,17 @@ pub(crate) fn open_stopped(
     Ok(stores)
 }
 
+/// Why a temporary database cannot be filled.
+#[derive(Debug, thiserror::Error)]
+enum CopyError {
+    #[error(transparent)]
+    Open(#[from] DatabaseError),
+    #[error("it is not empty; open the database in the directory that you get")]
+    NotEmpty,
+    #[error(transparent)]
+    Install(#[from] ExportError),
+}
+
 /// Gives `machine` a temporary database if it needs one, with the content of `checkpoint`. Returns
 /// what remains to be restored.
 pub(crate) fn open_copy(
@@ -79,11 +91,12 @@ pub(crate) fn open_copy(
     let path = scratch.as_ref().to_owned();
     let opened = catch_panic(|| {
         if !database.open(Box::new(scratch))?.is_empty() {
-            return Err("it is not empty; open the database in the directory that you get".into());
+            return Err(CopyError::NotEmpty);
         }
-        checkpoint
-            .map(|export| install_export(group, database, export, Stamp::default()))
-            .transpose()
+        let install = |export| install_export(group, database, export, Stamp::default());
+        Ok(checkpoint.map(install).transpose()?)
     });
-    opened.flatten().map_err(|problem| Scratch::failed(&path, &problem))
+    opened
+        .map_err(|panic| Scratch::failed(&path, &panic))?
+        .map_err(|error| Scratch::failed(&path, &error))
 }

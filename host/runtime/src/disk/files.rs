@@ -18,6 +18,7 @@ use crate::threads::after_rounds;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::lockstep::SteppedLog;
 use crate::threads::shared::Shared;
+use crate::threads::shutdown_error::ShutdownError;
 
 /// A record may fill at most half a segment. The largest record is a full batch plus one frame of
 /// maximum size.
@@ -230,7 +231,7 @@ impl Files {
     }
 
     /// Closes the log, then releases the directory.
-    pub(crate) fn close(self) -> Result<(), String> {
+    pub(crate) fn close(self) -> Result<(), ShutdownError> {
         let closed = match self.log {
             LogSide::Thread(thread) => thread.close(),
             LogSide::Inline(mut log) => log.close().map(drop),
@@ -238,8 +239,8 @@ impl Files {
         };
         let has_finished = self.scrub.is_none_or(Scrubbing::finish);
         drop(self.directory);
-        closed.map_err(|error| error.to_string())?;
-        if has_finished { Ok(()) } else { Err("the scrub panicked; this is a bug".into()) }
+        closed?;
+        if has_finished { Ok(()) } else { Err(ShutdownError::ScrubPanicked) }
     }
 }
 

@@ -331,6 +331,6 @@ impl Inbound for Receiver {
         if inspector.is_some_and(|inspector| !inspector.wants_snapshot(from)) {
             return Err(format!("this node has not asked {from} for a snapshot"));
         }
-        self.snapshots.upgrade().ok_or("this node is closing")?.offer(from, offer)
+        Ok(self.snapshots.upgrade().ok_or("this node is closing")?.offer(from, offer)?)
     }
 }

@@ -49,6 +49,7 @@ use quorate_storage::{CheckpointStore, Index, LogReader};
 use tokio::runtime::Handle;
 
 pub use config::SnapshotsConfig;
+pub use error::TransferError;
 use group_side::GroupSide;
 use incoming::Incoming;
 pub use progress::{SnapshotDirection, SnapshotProgress};
@@ -129,9 +130,13 @@ impl Snapshots {
     ///
     /// # Errors
     ///
-    /// Returns the reason for the refusal, as a message for the sender.
-    pub fn offer(&self, from: NodeId, offer: BulkOffer) -> Result<Box<dyn BulkSink>, String> {
-        Ok(receive::offer(&self.shared, from, offer)?)
+    /// Returns the reason for the refusal, whose text is meant for the sender.
+    pub fn offer(
+        &self,
+        from: NodeId,
+        offer: BulkOffer,
+    ) -> Result<Box<dyn BulkSink>, TransferError> {
+        receive::offer(&self.shared, from, offer)
     }
 
     /// Returns whether a report is still valid.
@@ -154,9 +159,13 @@ impl Snapshots {
     /// # Errors
     ///
     /// Fails if the disk fails or nothing is staged at `index`. The group must then stop.
-    pub fn install(&self, group: GroupId, index: Index) -> Result<RecoveredCheckpoint, String> {
+    pub fn install(
+        &self,
+        group: GroupId,
+        index: Index,
+    ) -> Result<RecoveredCheckpoint, TransferError> {
         self.shared.lacks_room.store(false, Ordering::Relaxed);
-        Ok(staged::install(&*self.shared.group(group)?, index)?)
+        staged::install(&*self.shared.group(group)?, index)
     }
 
     /// Discards a staged snapshot that the engine rejected, so that the group can receive another.

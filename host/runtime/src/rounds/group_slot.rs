@@ -1,6 +1,7 @@
 //! One group of a node: its core, and the callers and subscribers that wait for it.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use quorate_driver_api::Input;
@@ -89,7 +90,7 @@ impl GroupSlot {
             }
             ForGroup::Durable(seq) => core.durable(seq),
             ForGroup::JobFinished(job) => core.job_finished(now, *job, effects),
-            ForGroup::ExportFailed(cause) => core.export_failed(now, cause),
+            ForGroup::ExportFailed(cause) => core.export_failed(now, cause.to_string()),
             ForGroup::Compare(deadline, responder) => {
                 core.request_comparison(deadline, responder, effects)
             }
@@ -99,9 +100,9 @@ impl GroupSlot {
             ForGroup::CheckpointRejected(problem) => core.checkpoint_rejected(problem),
             ForGroup::CheckpointSuperseded => core.checkpoint_superseded(),
             ForGroup::Rewind(Ok(checkpoint), group, log) => {
-                let read = move |range| match log.read(group, range, READ_BYTES) {
-                    Ok(entries) => Ok(entries.into_iter().map(|(entry, _)| entry).collect()),
-                    Err(error) => Err(error.to_string()),
+                let read = move |range| {
+                    let entries = log.read(group, range, READ_BYTES)?;
+                    Ok(entries.into_iter().map(|(entry, _)| entry).collect())
                 };
                 core.rewind(now, checkpoint.map(|it| *it), Box::new(read), effects);
             }
@@ -116,15 +117,12 @@ impl GroupSlot {
                 );
             }
             ForGroup::Sealed(index, Ok(seal)) => core.input(Input::Sealed { index, seal }),
-            ForGroup::Sealed(index, Err(cause))
-            | ForGroup::Snapshot(SnapshotReport::Unreadable { index, cause }) => {
-                core.fail(
-                    format!("the checkpoint at index {index} cannot be read: {cause}"),
-                    effects,
-                );
+            ForGroup::Sealed(index, Err(cause)) => core.fail(unreadable(index, &cause), effects),
+            ForGroup::Snapshot(SnapshotReport::Unreadable { index, cause }) => {
+                core.fail(unreadable(index, &cause), effects)
             }
             ForGroup::Fetched(reader, Ok(fetched)) => core.fetched(reader, fetched, effects),
-            ForGroup::Fetched(_, Err(cause)) => core.fail(cause, effects),
+            ForGroup::Fetched(_, Err(cause)) => core.fail(cause.to_string(), effects),
             ForGroup::Snapshot(report) => {
                 if let Some(input) = report.into_input() {
                     core.input(input);
@@ -205,4 +203,8 @@ fn notify(
         subscribers.remove(&id);
         core.unsubscribe(id);
     }
+}
+
+fn unreadable(index: u64, cause: &dyn Display) -> String {
+    format!("the checkpoint at index {index} cannot be read: {cause}")
 }

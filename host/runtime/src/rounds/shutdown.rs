@@ -3,6 +3,7 @@
 use quorate_host_core::catch_panic;
 
 use super::Rounds;
+use crate::threads::shutdown_error::ShutdownError;
 use crate::threads::workers::Worker;
 
 impl Rounds {
@@ -29,7 +30,11 @@ impl Rounds {
             self;
         let fault = groups.iter().find_map(|slot| slot.core.faulted());
         let ended = ended.expect("the last round records why the node ends");
-        let mut outcome = ended.and_then(|()| fault.map_or(Ok(()), |cause| Err(cause.to_owned())));
+        let mut outcome = ended.and_then(|()| {
+            fault.map_or(Ok(()), |cause| {
+                Err(ShutdownError::GroupFaulted { cause: cause.to_owned() })
+            })
+        });
         // Shutdown must finish even if a state machine panics in `drop`.
         let mut joined = catch_panic(|| drop(groups)).is_ok();
         // The report of a job holds its machine.
@@ -44,7 +49,7 @@ impl Rounds {
         let closed = files.close();
         outcome = outcome.and(closed);
         if !joined {
-            outcome = outcome.and_then(|()| Err("a thread panicked; this is a bug".into()));
+            outcome = outcome.and(Err(ShutdownError::ThreadPanicked));
         }
         shared.listeners.end();
         shared.closed.send_replace(Some(outcome));

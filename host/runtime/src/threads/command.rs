@@ -23,6 +23,7 @@ use crate::threads::parked::ParkedCall;
 use crate::threads::waiters::{
     AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber, Timed,
 };
+use crate::threads::work_error::WorkError;
 
 /// A request or report for the next round.
 #[derive(Debug)]
@@ -98,19 +99,19 @@ pub(crate) enum ForGroup {
     Unsubscribe(SubscriptionId),
     Durable(Seq),
     JobFinished(Box<FinishedJob>),
-    ExportFailed(String),
+    ExportFailed(Box<WorkError>),
     /// The checkpoint cannot be read back, for this reason.
     CheckpointRejected(String),
     CheckpointSuperseded,
     /// The newest checkpoint and the log, for a core that rewinds.
-    Rewind(Result<Option<Box<RecoveredCheckpoint>>, String>, GroupId, LogReader),
+    Rewind(Result<Option<Box<RecoveredCheckpoint>>, Box<WorkError>>, GroupId, LogReader),
     Compare(Duration, oneshot::Sender<AdminAnswer>),
     Confirm(Duration, oneshot::Sender<AdminAnswer>),
-    Checkpointed(u64, Result<(), String>),
-    Sealed(Index, Result<Option<Seal>, String>),
-    Fetched(FetchFor, Result<Fetched, String>),
+    Checkpointed(u64, Result<(), Box<WorkError>>),
+    Sealed(Index, Result<Option<Seal>, Box<WorkError>>),
+    Fetched(FetchFor, Result<Fetched, Box<WorkError>>),
     Snapshot(SnapshotReport),
-    Installed(Result<Box<RecoveredCheckpoint>, String>),
+    Installed(Result<Box<RecoveredCheckpoint>, Box<WorkError>>),
 }
 
 /// The frames of one call for one group, and where their decisions go.

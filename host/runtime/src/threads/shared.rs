@@ -17,6 +17,7 @@ use crate::disk::damage::checkpoint_query::CheckpointQuery;
 use crate::fitness::{LogSpeed, Shortage, Verdict};
 use crate::threads::command::Command;
 use crate::threads::inbox::Inbox;
+use crate::threads::shutdown_error::ShutdownError;
 use crate::threads::waiters::Waiters;
 
 /// The duration from which a round or a job makes the node unhealthy.
@@ -29,7 +30,7 @@ pub(crate) struct Shared {
     pub(crate) listeners: Listeners,
     pub(crate) closing: watch::Sender<bool>,
     /// The outcome of the shutdown, set once everything has stopped.
-    pub(crate) closed: watch::Sender<Option<Result<(), String>>>,
+    pub(crate) closed: watch::Sender<Option<Result<(), ShutdownError>>>,
     /// The number of backups that still have to read log.
     pub(crate) log_holds: AtomicUsize,
     /// Whether the room needs the number of pages of each new checkpoint.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fmt::{self, Debug, Display};
+use std::fmt::{self, Debug};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock, Weak};
@@ -25,6 +25,7 @@ use crate::threads::carried::Carried;
 use crate::threads::command::{Command, ForGroup};
 use crate::threads::inbox::Inbox;
 use crate::threads::shared::Shared;
+use crate::threads::work_error::WorkError;
 
 /// The initial delay before retrying a checkpoint on a full disk. It doubles after each attempt,
 /// because each one writes until the disk is full.
@@ -237,7 +238,7 @@ impl Checkpoints {
                     Ok(mut write) => match (review.as_ref().and_then(|it| it.get()), export) {
                         (Some(Err(problem)), _) => {
                             self.carried.entry(group).or_default().add(write);
-                            self.report(group, ForGroup::CheckpointRejected(problem.clone()));
+                            self.report(group, ForGroup::CheckpointRejected(problem.to_string()));
                         }
                         (_, Some(export)) => self.export(group, write, export),
                         (_, None) => {
@@ -287,10 +288,10 @@ impl Checkpoints {
                 // The snapshot supersedes a checkpoint that still waits for space.
                 self.waiting.remove(&group);
                 let of = GroupId::new(u32::try_from(group).expect("a group index fits in u32"));
-                let installed = contained(|| {
-                    let snapshots = self.snapshots.as_ref().ok_or("this node has no transport")?;
-                    snapshots.install(of, index).map(Box::new)
-                });
+                let installed = match &self.snapshots {
+                    Some(snapshots) => contained(|| snapshots.install(of, index).map(Box::new)),
+                    None => Err(Box::new(WorkError::NoTransport)),
+                };
                 self.count_pages(group);
                 self.report(group, ForGroup::Installed(installed));
             }
@@ -398,7 +399,7 @@ pub(crate) fn fetches(
         };
         let fetched = fetched.and_then(|fetched| match fetched {
             Fetched::Entries(entries) if entries.is_empty() => {
-                Err(format!("entry {first} of the log cannot be found; run `quorate verify`"))
+                Err(Box::new(WorkError::EntryMissing(first)))
             }
             fetched => Ok(fetched),
         });
@@ -413,11 +414,13 @@ pub(crate) fn fetches(
     Worker::start("quorate-reader", |jobs| jobs.into_iter().for_each(work))
 }
 
-/// Runs `work` and converts an error or a panic to a message, so that the worker always reports.
-fn contained<T, E: Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
+/// Runs `work` and converts a panic to an error, so that the worker always reports.
+fn contained<T, E: Into<WorkError>>(
+    work: impl FnOnce() -> Result<T, E>,
+) -> Result<T, Box<WorkError>> {
     match catch_panic(work) {
-        Ok(done) => done.map_err(|error| error.to_string()),
-        Err(panic) => Err(format!("a panic: {panic}")),
+        Ok(done) => done.map_err(|error| Box::new(error.into())),
+        Err(panic) => Err(Box::new(panic.into())),
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct TypesState {
     pub(super) stored: Arc<Mutex<Stored>>,
     /// Turn the restored checkpoint into the one that this program would have written.
     pub(super) corrections: Vec<Pair>,
-    review: Weak<OnceLock<Result<Digests, String>>>,
+    review: Weak<OnceLock<Result<Digests, Box<dyn std::error::Error + Send + Sync>>>>,
 }
 
 /// A changed value with its sketch, with `None` if it was removed, or with its encoding error.
@@ -149,7 +149,7 @@ impl TypesState {
             review.get_or_init(|| match unstorable.pop_first() {
                 None => Ok(stored.digests(program)),
                 Some((_, problem)) if Arc::strong_count(&review) == 1 => panic!("{problem}"),
-                Some((_, problem)) => Err(problem),
+                Some((_, problem)) => Err(problem.into()),
             });
             pairs
         });

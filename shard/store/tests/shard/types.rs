@@ -105,7 +105,7 @@ fn review(harness: &mut Harness) -> Result<u64, String> {
     let pairs = harness.machine.begin_checkpoint();
     let review = harness.machine.application().unwrap().review().unwrap();
     harness.store.merge(pairs);
-    review.get().unwrap().clone().map(|digests| digests.total)
+    review.get().unwrap().as_ref().map(|digests| digests.total).map_err(ToString::to_string)
 }
 
 fn builder<T: Replicated>() -> ShardsBuilder {

@@ -134,6 +134,7 @@ impl<T: Simulated> Examination<T> {
             self.steps[..number].iter().for_each(|step| drop(step.change(&mut value)));
             value
         })
+        .map_err(|panic| panic.message)
     }
 
     /// Distinguishes a clock from a random order: its results move in one direction, and so does
@@ -192,7 +193,9 @@ fn check<T: Simulated>(
     if after_restart != *attempt {
         return Err((Cause::Skipped, difference::<T>(attempt, PEERS.0, &after_restart, PEERS.1)));
     }
-    let decode = |bytes: Vec<u8>| catch_panic(|| wire::decode(&bytes)).flatten();
+    let decode = |bytes: Vec<u8>| {
+        catch_panic(|| wire::decode(&bytes)).map_err(|panic| panic.message).flatten()
+    };
     *restored = (view.encoded.clone().and_then(decode)).map_err(|it| {
         (Cause::Encoding, format!("the value cannot be stored and restored: {it}"))
     })?;
@@ -213,7 +216,7 @@ fn inspect<T: Simulated>(
     let (Some(context), Ok(outcome)) = (step.context(), attempt) else { return Ok(()) };
     let inspect =
         || Ok(inspector.inspect(value, context, outcome.reply.as_deref())?.map(Into::into));
-    match catch_panic(inspect).flatten() {
+    match catch_panic(inspect).map_err(|panic| panic.message).flatten() {
         Ok(unstable) => unstable.map_or(Ok(()), |problem| Err((Cause::Unstable, problem))),
         Err(problem) => Err((Cause::Unstorable, format!("the value cannot be stored: {problem}"))),
     }

@@ -99,12 +99,12 @@ impl<'a> StoredSession<'a> {
         (self.settled == EVERYTHING).then(|| LogTime::from_ms(self.last_used))
     }
 
-    pub(super) fn restore(self) -> Result<Session, String> {
+    pub(super) fn restore(self) -> Result<Session, StoredSessionError> {
         let (mut reply_bytes, mut buffer) = (0, Buffer::default());
         let mut decided = VecDeque::with_capacity(self.decided.len());
         for stored in self.decided {
             if decided.back().is_some_and(|last: &Decided| last.serial >= stored.serial) {
-                return Err("its serials are not in order".into());
+                return Err(StoredSessionError::Unordered);
             }
             let outcome = match stored.rejected {
                 Some(rejection) => Outcome::Rejected(Box::new(rejection)),
@@ -126,4 +126,15 @@ impl<'a> StoredSession<'a> {
             content_bytes: 0,
         })
     }
+}
+
+/// Why a session in a checkpoint cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StoredSessionError {
+    #[error("its id is not 16 bytes")]
+    IdLength,
+    #[error(transparent)]
+    Malformed(#[from] msgpack::DecodeError),
+    #[error("its serials are not in order")]
+    Unordered,
 }

@@ -25,7 +25,7 @@ impl HostNode {
         if !self.keeps_frames {
             return Err(refused(KEEPS_NONE.into()));
         }
-        cursor.positions().try_for_each(|it| self.existing(it.group).map(drop)).map_err(refused)?;
+        cursor.positions().try_for_each(|position| self.existing(position.group).map(drop))?;
         let call @ (_, deadline) = self.begin_call(within);
         // No group releases anything unless the whole cursor is valid.
         let shards = self.shard_of_each_group();

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use super::marker;
 use super::policy::{Action, Facts, Finding, LogStart, Peers, decide};
-use super::voters::VotersFile;
+use super::voters::{VotersFile, VotersNotStored};
 use crate::disk::room::Survey;
 use crate::threads::command::Command;
 use crate::threads::shared::Shared;
@@ -139,7 +139,7 @@ impl Scrub {
     fn record(&mut self, now: Duration) {
         self.record_at = now + RECORD_INTERVAL;
         let failure = self.scrubber.record().err().map(|error| error.to_string());
-        let failure = failure.or_else(|| self.store_voters().err());
+        let failure = failure.or_else(|| self.store_voters().err().map(|error| error.to_string()));
         let is_recorded = failure.is_none();
         self.metrics.failure = failure.or_else(|| self.failures.iter().flatten().next().cloned());
         let mut found = self.scrubber.findings();
@@ -179,7 +179,7 @@ impl Scrub {
         }
     }
 
-    fn store_voters(&mut self) -> Result<(), String> {
+    fn store_voters(&mut self) -> Result<(), VotersNotStored> {
         let first = self.sources.may_peers_lie.then(|| self.shared.status_cache().group(0));
         first.flatten().and_then(|it| it.voting).map_or(Ok(()), |it| self.voters.store(it.powers()))
     }

@@ -26,6 +26,11 @@ pub(super) fn read(inventory: &Inventory) -> io::Result<Option<Powers>> {
     inventory.read(NAME)?.map(parse).transpose()
 }
 
+/// A failed write of the file.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write {NAME}: {0}")]
+pub(super) struct VotersNotStored(#[source] io::Error);
+
 /// Keeps the file up to date.
 #[derive(Debug)]
 pub(super) struct VotersFile {
@@ -39,11 +44,11 @@ impl VotersFile {
         Self { stored: read(&inventory).ok().flatten(), inventory }
     }
 
-    pub(super) fn store(&mut self, powers: &[(NodeId, u64)]) -> Result<(), String> {
+    pub(super) fn store(&mut self, powers: &[(NodeId, u64)]) -> Result<(), VotersNotStored> {
         if self.stored.take().is_none_or(|stored| stored != powers) {
             let lines = powers.iter().map(|(node, power)| format!("{} {power}\n", node.number()));
             let written = self.inventory.write(NAME, lines.collect::<String>().as_bytes());
-            written.map_err(|error| format!("cannot write {NAME}: {error}"))?;
+            written.map_err(VotersNotStored)?;
         }
         self.stored = Some(powers.into());
         Ok(())

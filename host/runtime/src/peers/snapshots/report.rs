@@ -7,8 +7,10 @@ use quorate_driver_api::Input;
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Index, Seal};
 
+use super::error::TransferError;
+
 /// The outcome of a snapshot transfer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum SnapshotReport {
     /// An outgoing transfer has completed or failed.
@@ -18,7 +20,7 @@ pub enum SnapshotReport {
         /// The last index that the snapshot covers.
         index: Index,
         /// Success, or the reason for the failure.
-        outcome: Result<(), String>,
+        outcome: Result<(), Box<TransferError>>,
     },
     /// An incoming snapshot is complete and durable, and waits for
     /// [`install`](crate::Snapshots::install) or [`discard`](crate::Snapshots::discard). It is

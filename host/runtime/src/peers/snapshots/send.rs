@@ -32,9 +32,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// See [`Snapshots::send`](super::Snapshots::send).
 pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Index, head: Bytes) {
-    let not_sent = |why: String| {
-        shared.notify(group, SnapshotReport::Sent { to, index, outcome: Err(why) });
-    };
     let begun = shared.group(group).and_then(|side| {
         let pin = pin(&side, index, shared.config.has_databases)?;
         let head = SnapshotOffer { group, index, head }.encode()?;
@@ -42,7 +39,10 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
     });
     let sending = match begun {
         Ok(sending) => sending,
-        Err(why) => return not_sent(why.to_string()),
+        Err(why) => {
+            let outcome = Err(Box::new(why));
+            return shared.notify(group, SnapshotReport::Sent { to, index, outcome });
+        }
     };
     let (cancel, cancelled) = oneshot::channel();
     let sent = Arc::clone(&sending.sent);
@@ -54,8 +54,9 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
         // After a panic of the transport, the engine would wait for the outcome forever.
         let mut running = Box::pin(sending.run(&owner));
         let running = poll_fn(move |context| {
-            catch_panic(|| running.as_mut().poll(context).map_err(String::from))
-                .unwrap_or_else(|panic| Poll::Ready(Err(format!("the transfer panicked: {panic}"))))
+            catch_panic(|| running.as_mut().poll(context).map_err(Box::new)).unwrap_or_else(
+                |panic| Poll::Ready(Err(Box::new(TransferError::SendPanicked(panic)))),
+            )
         });
         let paced = async {
             let outcome = running.await;
@@ -79,7 +80,11 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
                 Ok(()) => drop(state.problems.remove(&(group, to))),
                 Err(why) => {
                     // The leader tries again and again, so only the first failure is logged.
-                    if state.problems.insert((group, to), (Instant::now(), why.clone())).is_none() {
+                    if state
+                        .problems
+                        .insert((group, to), (Instant::now(), why.to_string()))
+                        .is_none()
+                    {
                         tracing::warn!("a snapshot of {group} did not reach {to}: {why}");
                     }
                 }
@@ -277,7 +282,7 @@ mod tests {
         let Ok(SnapshotReport::Sent { outcome: Err(why), .. }) = reports.try_recv() else {
             panic!("the transfer has begun");
         };
-        assert!(why.contains("only the position"), "{why}");
+        assert!(why.to_string().contains("only the position"), "{why}");
         snapshots.close().await;
     }
 }

@@ -44,7 +44,7 @@ async fn receive(hub: &MemoryHub, from: &mut Node, disk: &SimDisk) -> Result<(),
         while log.has_pending() {
             log.commit().map_err(|error| error.to_string())?;
         }
-        to.snapshots.install(GROUP, 7).map(drop)
+        to.snapshots.install(GROUP, 7).map(drop).map_err(|error| error.to_string())
     };
     let received = received.await;
     to.close().await;

@@ -126,7 +126,7 @@ impl Node {
     /// Expects a `Sent` report and returns its outcome.
     pub(crate) async fn sent(&mut self) -> Result<(), String> {
         match self.report().await {
-            SnapshotReport::Sent { outcome, .. } => outcome,
+            SnapshotReport::Sent { outcome, .. } => outcome.map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }
@@ -229,7 +229,7 @@ impl Inbound for Offers {
     fn peer(&self, _peer: NodeId, _state: PeerState) {}
 
     fn bulk(&self, from: NodeId, offer: BulkOffer) -> Result<Box<dyn BulkSink>, String> {
-        self.snapshots.offer(from, offer)
+        Ok(self.snapshots.offer(from, offer)?)
     }
 }
 

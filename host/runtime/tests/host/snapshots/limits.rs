@@ -32,7 +32,7 @@ async fn concurrent_receives_are_limited_and_interrupted_ones_are_evicted() {
     let mut first = node.snapshots.offer(peer, offer(0, 1, 1000)).unwrap();
     first.write(vec![b'q'; 5].into()).await.unwrap();
     let second = node.snapshots.offer(peer, offer(1, 2, 1000)).unwrap();
-    let refused = node.snapshots.offer(peer, offer(2, 3, 1000)).unwrap_err();
+    let refused = node.snapshots.offer(peer, offer(2, 3, 1000)).unwrap_err().to_string();
     assert!(refused.contains("already receiving 2 snapshots"), "{refused}");
     // Resuming a transfer needs no further permit.
     drop(first);
@@ -155,9 +155,9 @@ async fn oversized_snapshot_is_refused_at_the_offer() {
     let disk = Arc::new(MemoryDisk::new());
     let node = Node::on(&hub, 1, disk, 1, config(|it| it.bytes_max = 1000)).unwrap();
     let peer = NodeId::new(2);
-    let refused = node.snapshots.offer(peer, offer(0, 1, 1001)).unwrap_err();
+    let refused = node.snapshots.offer(peer, offer(0, 1, 1001)).unwrap_err().to_string();
     assert!(refused.contains("1001 bytes, but this node accepts at most 1000"), "{refused}");
-    let refused = node.snapshots.offer(peer, offer(1, 1, 1000)).unwrap_err();
+    let refused = node.snapshots.offer(peer, offer(1, 1, 1000)).unwrap_err().to_string();
     assert!(refused.contains("g1 is not a group"), "{refused}");
     assert!(node.snapshots.offer(peer, offer(0, 1, 1000)).is_ok());
     node.close().await;
@@ -270,7 +270,7 @@ async fn replacement_is_protected_for_one_turn_only() {
     let node = open(Duration::from_secs(3600));
     let first = offers(&node, 2, 7).unwrap();
     let next = offers(&node, 3, 8).expect("a newer snapshot replaces the first");
-    let refused = offers(&node, 2, 9).unwrap_err();
+    let refused = offers(&node, 2, 9).unwrap_err().to_string();
     assert!(refused.contains("a snapshot at index 8 is being received from n3"), "{refused}");
     drop((first, next));
     node.close().await;

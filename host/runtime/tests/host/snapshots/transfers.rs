@@ -32,7 +32,7 @@ async fn a_snapshot_reaches_another_node() {
         seal: from.store().pin().unwrap().unwrap().seal().unwrap(),
         head: Bytes::from_static(b"head"),
     };
-    assert_eq!(staged, expected);
+    assert_eq!(staged.clone().into_input(), expected.into_input());
     assert!(matches!(staged.into_input(), Some(Input::SnapshotStaged { index: 7, .. })));
     assert_eq!(from.sent().await, Ok(()));
     assert_eq!(to.store().latest(), None, "not active before it is installed");
@@ -161,7 +161,7 @@ async fn staged_snapshot_blocks_other_offers() {
     assert_eq!(from.bytes_read(), read);
     // After a discard, the next snapshot is accepted.
     to.snapshots.discard(GROUP, 6);
-    assert!(to.snapshots.install(GROUP, 6).unwrap_err().contains("index 6 is staged"));
+    assert!(to.snapshots.install(GROUP, 6).unwrap_err().to_string().contains("index 6 is staged"));
     to.snapshots.discard(GROUP, 7);
     assert!(to.snapshots.install(GROUP, 7).is_err());
     other.send(&to, 9);
@@ -307,7 +307,7 @@ async fn closing_cancels_transfers_in_both_directions() {
             let head = SnapshotOffer { group: GROUP, index: 9, head: Bytes::new() };
             let (id, bytes, head) = (BulkId(5), 4000, head.encode().unwrap());
             let refused = snapshots.offer(NodeId::new(1), BulkOffer { id, bytes, head });
-            assert!(refused.unwrap_err().contains("closing"));
+            assert!(refused.unwrap_err().to_string().contains("closing"));
             assert!(node.reports.try_recv().is_err());
             drop(snapshots);
             node.close().await;

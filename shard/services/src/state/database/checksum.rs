@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 
+use quorate_replicator::support::own_disk::DatabaseError;
 use quorate_replicator::{Bytes, Pair};
 
 use crate::state::legacy;
@@ -22,14 +23,12 @@ pub(super) struct Checksum {
 
 impl Checksum {
     /// Checks all records of a database, and removes the one with the checksum.
-    pub(super) fn verify(records: &mut Vec<(Bytes, Bytes)>) -> Result<Self, String> {
+    pub(super) fn verify(records: &mut Vec<(Bytes, Bytes)>) -> Result<Self, DatabaseError> {
         let stored = records.extract_if(.., |(key, _)| key == KEY).last();
         let mut found = Self { is_stored: stored.is_some(), ..Self::default() };
         records.iter().for_each(|(key, value)| found.set(key, Some(value)));
         if stored.is_some_and(|(_, sum)| *sum != found.sum.to_le_bytes()) {
-            return Err("its records do not match their checksum; move it away, and the node \
-                        rebuilds it from its log or from a peer, or else restore a backup"
-                .into());
+            return Err(DatabaseError::ChecksumMismatch);
         }
         Ok(found)
     }

@@ -114,19 +114,3 @@ pub trait Database: Send + 'static {
     /// at once, plus up to 48 whose callers have given up. An error fails only this query.
     fn query(reader: &Self::Reader, query: Self::Query) -> Result<Self::Answer>;
 }
-
-/// Returns a function that names the failed method, and all causes of its error.
-pub(super) fn failed(
-    method: &str,
-) -> impl FnOnce(Box<dyn std::error::Error + Send + Sync>) -> String {
-    move |error| {
-        let mut message = format!("`{method}` returned: {error}");
-        for cause in std::iter::successors(error.source(), |cause| cause.source()) {
-            let cause = cause.to_string();
-            if !message.contains(&cause) {
-                message = format!("{message}: {cause}");
-            }
-        }
-        message
-    }
-}

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_replicator::application::{Application, Culprit, Step};
-use quorate_replicator::support::own_disk::{Directory, Export, OwnDisk, Readers};
+use quorate_replicator::support::own_disk::{DatabaseError, Directory, Export, OwnDisk, Readers};
 use quorate_replicator::{
     Batch, BatchFrame, Bytes, CheckpointPairs, CheckpointReader, Frame, GroupId, Outcomes, Pair,
     Position, RestoreError, ShardKey, StateMachine,
@@ -16,7 +16,7 @@ use quorate_shard::state::Context;
 use quorate_shard::state::wire::Encoding;
 
 use super::checksum::Checksum;
-use super::contract::{self, Database, failed};
+use super::contract::{self, Database};
 use super::outline::Outline;
 use super::readers::{GroupReaders, Slot};
 use super::stored_guards::StoredGuards;
@@ -38,8 +38,9 @@ pub struct Machine<D: Database> {
     applied: Option<Position>,
     /// The directory comes last, because it must outlive the database.
     opened: Option<(D, Directory)>,
-    /// Why a command has failed. No further command or commit reaches the database.
-    failure: Option<String>,
+    /// The index and the error of a failed command. No further command or commit reaches the
+    /// database.
+    failure: Option<(u64, Arc<DatabaseError>)>,
     checksum: Checksum,
     /// The slot and the namespace of the running command. They stay after a panic.
     running: Option<(u32, ShardKey)>,
@@ -83,14 +84,14 @@ impl<D: Database> Machine<D> {
     /// Runs `change` while no query does, and then replaces the reader.
     fn without_reader(
         &mut self,
-        change: impl FnOnce(&mut D) -> Result<(), String>,
-    ) -> Result<(), String> {
+        change: impl FnOnce(&mut D) -> Result<(), DatabaseError>,
+    ) -> Result<(), DatabaseError> {
         let slot = Arc::clone(&self.slot);
         let mut reader = slot.reader.write();
         *reader = None;
         self.set_committed(None);
         change(self.database())?;
-        *reader = Some(self.database().reader().map_err(failed("reader"))?);
+        *reader = Some(self.database().reader().map_err(DatabaseError::failed("reader"))?);
         Ok(())
     }
 }
@@ -118,8 +119,8 @@ impl<D: Database> StateMachine for Machine<D> {
             *running = Some((item.slot, item.frame.shard.clone()));
             let reply = run(&mut opened.as_mut().expect(UNOPENED).0, command, context, protocol);
             *running = None;
-            let fail = |cause| *failure = Some(format!("at index {}, {cause}", batch.index));
-            reply.map_err(failed("apply")).map_err(fail).unwrap_or_default()
+            let fail = |cause| *failure = Some((batch.index, Arc::new(cause)));
+            reply.map_err(DatabaseError::failed("apply")).map_err(fail).unwrap_or_default()
         };
         guards.guards.apply(batch, outcomes, &mut run);
         let Batch { group, epoch, index, .. } = *batch;
@@ -128,7 +129,7 @@ impl<D: Database> StateMachine for Machine<D> {
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
         if let Some(command) = self.guards.guards.command_in(frame)? {
-            decode_body::<D, D::Command>("command", command)?;
+            decode_body::<D, D::Command>("command", command).map_err(|error| error.to_string())?;
         }
         self.guards.guards.knows(frame)
     }
@@ -188,17 +189,18 @@ impl<D: Database> Application for Machine<D> {
 }
 
 impl<D: Database> OwnDisk for Machine<D> {
-    fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, String> {
+    fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, DatabaseError> {
         // A node opens its files again after it has mended them.
         *self.slot.reader.write() = None;
         self.opened = None;
-        let database = (self.open)((*directory).as_ref()).map_err(failed("open"))?;
+        let database = (self.open)((*directory).as_ref()).map_err(DatabaseError::failed("open"))?;
         self.opened = Some((database, directory));
-        let records = self.database().records().map_err(failed("records"))?;
+        let records = self.database().records().map_err(DatabaseError::failed("records"))?;
         let mut records =
             Vec::from_iter(records.into_iter().map(|(key, it)| (key.into(), it.into())));
         self.checksum = Checksum::verify(&mut records)?;
-        self.guards.restore(records.iter().map(|(key, value)| (key, value)))?;
+        let pairs = records.iter().map(|(key, value)| (key, value));
+        self.guards.restore(pairs).map_err(DatabaseError::MachineRecords)?;
         self.without_reader(|_| Ok(()))?;
         if records.is_empty() {
             self.set_committed(Some(Position::origin(GroupId::new(0))));
@@ -206,43 +208,46 @@ impl<D: Database> OwnDisk for Machine<D> {
         Ok(records)
     }
 
-    fn reopen(&mut self) -> Result<Vec<(Bytes, Bytes)>, String> {
+    fn reopen(&mut self) -> Result<Vec<(Bytes, Bytes)>, DatabaseError> {
         *self.slot.reader.write() = None;
-        let (database, directory) = self.opened.take().ok_or("the database is not open")?;
+        let (database, directory) = self.opened.take().ok_or(DatabaseError::NotOpen)?;
         drop(database);
         self.open(directory)
     }
 
-    fn commit(&mut self, records: &[Pair]) -> Result<(), String> {
-        self.failure.clone().map_or(Ok(()), Err)?;
+    fn commit(&mut self, records: &[Pair]) -> Result<(), DatabaseError> {
+        if let Some((index, source)) = self.failure.clone() {
+            return Err(DatabaseError::NotApplied { index, source });
+        }
         let (own, slot) = (self.guards.take_changes(), Arc::clone(&self.slot));
         let records = self.checksum.seal([records, &own].concat());
         let mut committed = slot.committed.write();
-        self.database().commit(&records).map_err(failed("commit"))?;
+        self.database().commit(&records).map_err(DatabaseError::failed("commit"))?;
         *committed = self.applied.take().or(*committed);
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), String> {
-        self.database().flush().map_err(failed("flush"))
+    fn flush(&mut self) -> Result<(), DatabaseError> {
+        self.database().flush().map_err(DatabaseError::failed("flush"))
     }
 
-    fn snapshot(&mut self) -> Result<Export, String> {
-        let snapshot = self.database().snapshot().map_err(failed("snapshot"))?;
-        Ok(Box::new(|writer| snapshot(writer).map_err(failed("snapshot"))))
+    fn snapshot(&mut self) -> Result<Export, DatabaseError> {
+        let snapshot = self.database().snapshot().map_err(DatabaseError::failed("snapshot"))?;
+        Ok(Box::new(|writer| snapshot(writer).map_err(DatabaseError::failed("snapshot"))))
     }
 
     fn machine_records(&self) -> Vec<Pair> {
         self.guards.records()
     }
 
-    fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), String> {
+    fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), DatabaseError> {
         // Queries must never see new content under the old rules.
-        self.guards.restore(records.iter().filter_map(|it| Some((&it.key, it.value.as_ref()?))))?;
+        let pairs = records.iter().filter_map(|pair| Some((&pair.key, pair.value.as_ref()?)));
+        self.guards.restore(pairs).map_err(DatabaseError::MachineRecords)?;
         self.checksum.clear();
         let records = self.checksum.seal(records.to_vec());
         self.without_reader(|database| {
-            database.install(snapshot, &records).map_err(failed("install"))
+            database.install(snapshot, &records).map_err(DatabaseError::failed("install"))
         })
     }
 

@@ -5,13 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use quorate_replicator::support::own_disk::{Answer, Readers};
+use quorate_replicator::support::own_disk::{Answer, DatabaseError, Readers};
 use quorate_replicator::{GroupId, Position};
 use quorate_shard::state::wire::Encoding;
 use quorate_shard::{Shards, envelope};
 use serde_bytes::Bytes as ByteString;
 
-use super::contract::{Database, failed};
+use super::contract::Database;
 use super::wire::{WITH_POSITION, body, decode};
 
 /// What the queries of one group share with its machine.
@@ -49,7 +49,7 @@ impl<D: Database> Readers for GroupReaders<D> {
         let encoding = Encoding::of(body::<D>(query).unwrap_or_default());
         let query = match decode::<D, _>("query", query) {
             Ok(query) => query,
-            Err(problem) => return Some(Answer::Invalid(problem)),
+            Err(problem) => return Some(Answer::Invalid(problem.to_string())),
         };
         let slots = self.slots.lock();
         let slot = Arc::clone(slots.get(group.number() as usize)?);
@@ -60,7 +60,9 @@ impl<D: Database> Readers for GroupReaders<D> {
         {
             Ok(Ok(encoded)) => encoded,
             Ok(Err(problem)) => return Some(Answer::Invalid(format!("the answer {problem}"))),
-            Err(error) => return Some(Answer::Failed(failed("query")(error))),
+            Err(error) => {
+                return Some(Answer::Failed(DatabaseError::failed("query")(error).to_string()));
+            }
         };
         let Some(committed) = committed else { return Some(Answer::Encoded(encoded.into())) };
         let mut both = Vec::new();

@@ -22,11 +22,10 @@ impl StoredGuards {
     pub(super) fn restore<'a>(
         &mut self,
         records: impl Iterator<Item = (&'a Bytes, &'a Bytes)>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         let own = records.filter(|(key, _)| key.first() == Some(&MACHINE_KEY));
         self.records = own.map(|(key, value)| (key.clone(), value.clone())).collect();
-        let restored = self.guards.restore(&mut Listed(self.records.iter()));
-        restored.map_err(|error| error.problem)
+        self.guards.restore(&mut Listed(self.records.iter()))
     }
 
     /// Returns the records that the next commit must add to those of the host.

@@ -12,6 +12,15 @@ use super::contract::Database;
 /// occurs in UTF-8, so no database name starts with it.
 pub(super) const WITH_POSITION: u8 = 0xff;
 
+/// Why a command or a query cannot be decoded. `what` names its kind.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    #[error("this is no {what} for `{database}`, the database of this node")]
+    OtherDatabase { what: &'static str, database: &'static str },
+    #[error("the {what} for `{database}` cannot be decoded: {problem}")]
+    Malformed { what: &'static str, database: &'static str, problem: String },
+}
+
 /// Makes the payload of an encoded command or query for `D`.
 pub(super) fn payload<D: Database>(request: &[u8]) -> Bytes {
     [D::NAME.as_bytes(), &[0], request].concat().into()
@@ -24,18 +33,21 @@ pub(super) fn body<D: Database>(bytes: &[u8]) -> Option<&[u8]> {
 
 /// Decodes a [`payload`] from a client. `what` names its kind.
 pub(super) fn decode<D: Database, T: DeserializeOwned>(
-    what: &str,
+    what: &'static str,
     bytes: &[u8],
-) -> Result<T, String> {
-    let other = || format!("this is no {what} for `{}`, the database of this node", D::NAME);
-    decode_body::<D, T>(what, body::<D>(bytes).ok_or_else(other)?)
+) -> Result<T, RequestError> {
+    let other = RequestError::OtherDatabase { what, database: D::NAME };
+    decode_body::<D, T>(what, body::<D>(bytes).ok_or(other)?)
 }
 
 /// Like [`decode`], for a [`body`].
 pub(super) fn decode_body<D: Database, T: DeserializeOwned>(
-    what: &str,
+    what: &'static str,
     body: &[u8],
-) -> Result<T, String> {
-    wire::decode_request(body)
-        .map_err(|problem| format!("the {what} for `{}` cannot be decoded: {problem}", D::NAME))
+) -> Result<T, RequestError> {
+    wire::decode_request(body).map_err(|problem| RequestError::Malformed {
+        what,
+        database: D::NAME,
+        problem,
+    })
 }

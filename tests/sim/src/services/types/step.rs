@@ -39,6 +39,7 @@ impl Step {
             let (reply, effects) = self.change(value);
             Outcome { reply, view: View::of(value), effects }
         })
+        .map_err(|panic| panic.message)
     }
 
     /// Applies the step, and returns its encoded reply and effects.
