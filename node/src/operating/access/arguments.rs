@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quorate::ShardKey;
 use quorate::access::{Limit, Pattern, Policy, PolicyError, Right};
-use quorate::certificate::{Malformed, PublicKey, Scheme};
+use quorate::certificate::{Malformed, ParseError, PublicKey, Scheme};
 
 pub(crate) const ACCESS_HELP: &str = "\
 Examples:
@@ -183,14 +183,14 @@ impl Amounts {
 /// Why a text is not the public key of a principal.
 #[derive(Debug, thiserror::Error)]
 enum PublicKeyError {
-    #[error("{0}")]
-    Syntax(<PublicKey as TryFrom<String>>::Error),
+    #[error(transparent)]
+    Syntax(#[from] ParseError),
     #[error(transparent)]
     Unusable(#[from] Malformed),
 }
 
 fn public_key(text: &str) -> Result<PublicKey, PublicKeyError> {
-    let key = PublicKey::try_from(text.to_owned()).map_err(PublicKeyError::Syntax)?;
+    let key = PublicKey::try_from(text.to_owned())?;
     key.check_usable()?;
     Ok(key)
 }

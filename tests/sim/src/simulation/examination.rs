@@ -134,6 +134,7 @@ impl<T: Simulated> Examination<T> {
             self.steps[..number].iter().for_each(|step| drop(step.change(&mut value)));
             value
         })
+        .map_err(|panic| panic.message)
     }
 
     /// Distinguishes a clock from a random order: its results move in one direction, and so does
@@ -193,7 +194,7 @@ fn check<T: Simulated>(
         return Err((Cause::Skipped, difference::<T>(attempt, PEERS.0, &after_restart, PEERS.1)));
     }
     let decode = |bytes: Vec<u8>| {
-        catch_panic(|| wire::decode(&bytes).map_err(|error| error.to_string())).flatten()
+        catch_panic(|| wire::decode(&bytes).map_err(|error| error.to_string())).map_err(|panic| panic.message).flatten()
     };
     *restored = (view.encoded.clone().and_then(decode)).map_err(|it| {
         (Cause::Encoding, format!("the value cannot be stored and restored: {it}"))
@@ -217,7 +218,7 @@ fn inspect<T: Simulated>(
         let inspected = inspector.inspect(value, context, outcome.reply.as_deref());
         inspected.map(|unstable| unstable.map(Into::into)).map_err(|error| error.to_string())
     };
-    match catch_panic(inspect).flatten() {
+    match catch_panic(inspect).map_err(|panic| panic.message).flatten() {
         Ok(unstable) => unstable.map_or(Ok(()), |problem| Err((Cause::Unstable, problem))),
         Err(problem) => Err((Cause::Unstorable, format!("the value cannot be stored: {problem}"))),
     }
