@@ -26,8 +26,12 @@ pub(super) fn report_staged(shared: &Shared, side: &GroupSide, id: u128, head: B
 pub(super) fn is_current(side: &GroupSide, report: &SnapshotReport) -> bool {
     match (report, &*side.incoming()) {
         (SnapshotReport::Sent { .. } | SnapshotReport::Unreadable { .. }, _) => true,
-        (SnapshotReport::Staged { head, .. }, Incoming::Staged(waiting)) => {
-            waiting.report(head.clone()) == *report
+        (SnapshotReport::Staged { from, index, mark, seal, head }, Incoming::Staged(waiting)) => {
+            matches!(
+                &waiting.report(head.clone()),
+                SnapshotReport::Staged { from: sender, index: at, mark: marked, seal: sealed, .. }
+                    if (sender, at, marked, sealed) == (from, index, mark, seal)
+            )
         }
         (SnapshotReport::Staged { .. }, _) => false,
     }

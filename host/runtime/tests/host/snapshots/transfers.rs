@@ -25,14 +25,14 @@ async fn a_snapshot_reaches_another_node() {
     from.write(7, pairs(1, 300, 4000));
     from.send(&to, 7);
     let staged = to.report().await;
-    let expected = SnapshotReport::Staged {
-        from: from.id,
-        index: 7,
-        mark: Bytes::from_static(b"mark of 7"),
-        seal: from.store().pin().unwrap().unwrap().seal().unwrap(),
-        head: Bytes::from_static(b"head"),
+    let SnapshotReport::Staged { from: sender, index, mark, seal, head } = &staged else {
+        panic!("{staged:?}");
     };
-    assert_eq!(staged.clone().into_input(), expected.into_input());
+    assert_eq!(
+        (*sender, *index, &mark[..], &head[..]),
+        (from.id, 7, &b"mark of 7"[..], &b"head"[..])
+    );
+    assert_eq!(*seal, from.store().pin().unwrap().unwrap().seal().unwrap());
     assert!(matches!(staged.into_input(), Some(Input::SnapshotStaged { index: 7, .. })));
     assert_eq!(from.sent().await, Ok(()));
     assert_eq!(to.store().latest(), None, "not active before it is installed");
