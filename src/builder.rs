@@ -71,8 +71,8 @@ impl NodeBuilder {
 
     /// Uses the drivers in `registry` instead of those of [`builtin`].
     ///
-    /// This also accepts a [`Driver`](crate::plugin::Driver) with its own threads and storage. For an
-    /// engine, prefer [`drivers`](Self::drivers), which applies the common settings.
+    /// This also accepts a [`Driver`](crate::plugin::Driver) with its own threads and storage. For
+    /// an engine, prefer [`drivers`](Self::drivers), which applies the common settings.
     #[must_use]
     pub fn registry(mut self, registry: Registry) -> Self {
         self.registry = Some(registry);
@@ -125,8 +125,9 @@ impl NodeBuilder {
     /// Makes opening return without a quorum, so that the program can serve its diagnostics.
     ///
     /// Until the node is [ready](Node::ready), its status says what it waits for, calls wait or
-    /// time out, and local reads may see an old state. A node with a [secret](crate::config::ClusterConfig)
-    /// and no data still waits until it has found its cluster.
+    /// time out, and local reads may see an old state. A node with a
+    /// [secret](crate::config::ClusterConfig) and no data still waits until it has found its
+    /// cluster.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

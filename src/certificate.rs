@@ -8,7 +8,7 @@ pub use quorate_certificate::{
     ChangeProposal, ChangeProposalError, Decided, DecidedFrame, Evidence, EvidenceError,
     FaultModel, FrameProof, FrameProofs, Genesis, HEADER_BYTES, Header, HistoryError,
     HistoryFileError, HistoryWriter, Malformed, MembersBody, NOTE_BYTES_MAX, NewKey, POWER_MAX,
-    PROOF_BYTES_MAX, PROOF_MAGIC, ProofError, ProvenFrame, PublicKey, RECORD_BYTES_MAX,
+    PROOF_BYTES_MAX, PROOF_MAGIC, ParseError, ProofError, ProvenFrame, PublicKey, RECORD_BYTES_MAX,
     SIGNATURE_BYTES_MAX, Scheme, Signature, SigningError, SigningKey, Tip, VALIDATORS_MAX,
     Validator, ValidatorChange, ValidatorHistory, ValidatorSet, ValidatorSetError, ValueId,
     VerifiedProof, VoteType, audit_history, body_hash, frames_of, is_provable, verify_certificate,

@@ -1,7 +1,8 @@
 //! The extension points below [`Replicator`](crate::Replicator). Applications need none of them.
 //!
 //! A new consensus protocol usually implements `Engine` of the crate `quorate-driver-api`, and gets
-//! the log, sessions and snapshots from the host. `docs/extending.md` explains each extension point.
+//! the log, sessions and snapshots from the host. `docs/extending.md` explains each extension
+//! point.
 //!
 //! | to write | start at |
 //! |---|---|

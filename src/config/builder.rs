@@ -109,8 +109,8 @@ impl ConfigBuilder {
     /// Reads the `QUORATE_*` settings from `variables`, typically [`std::env::vars_os`].
     ///
     /// For example, `QUORATE_NODE_DATA_DIR` sets `data_dir` in `[node]`. `QUORATE_SECRET` holds the
-    /// text of the [cluster's secret](crate::config::ClusterConfig). `QUORATE_CONFIG` names the file,
-    /// unless the builder gets a [`file`](Self::file) or a [`text`](Self::text).
+    /// text of the [cluster's secret](crate::config::ClusterConfig). `QUORATE_CONFIG` names the
+    /// file, unless the builder gets a [`file`](Self::file) or a [`text`](Self::text).
     ///
     /// # Errors
     ///

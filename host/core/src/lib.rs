@@ -1,9 +1,9 @@
 //! The host core, which all drivers share.
 //!
-//! A driver implements [`Engine`](quorate_driver_api::Engine) of `quorate-driver-api`, which covers only the
-//! consensus protocol. [`HostCore`] turns any engine into a replicated group. It provides the frame
-//! pool, batching, sessions, log time, ordered apply, read barriers, subscriptions, checkpoints and
-//! compaction. It also proposes frames again when their proposer fails.
+//! A driver implements [`Engine`](quorate_driver_api::Engine) of `quorate-driver-api`, which covers
+//! only the consensus protocol. [`HostCore`] turns any engine into a replicated group. It provides
+//! the frame pool, batching, sessions, log time, ordered apply, read barriers, subscriptions,
+//! checkpoints and compaction. It also proposes frames again when their proposer fails.
 //!
 //! The caller supplies the time, and carries out the core's writes and messages. So the simulator
 //! runs the same core as a node does.

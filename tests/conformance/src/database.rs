@@ -1,5 +1,5 @@
-//! Tests a [`Database`](quorate_services::state::database::Database) as a node uses it, and crashes it at
-//! every step.
+//! Tests a [`Database`](quorate_services::state::database::Database) as a node uses it, and crashes
+//! it at every step.
 //!
 //! The suite kills the process after each call, by copying the directory. A database that keeps its
 //! files on the given [`SimDisk`] also loses power at each operation of that disk. Only that shows

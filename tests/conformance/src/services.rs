@@ -3,8 +3,8 @@
 //! The services need only a [`Kv`], so the same cases run on any driver or
 //! [`Backend`](quorate_replicator::Backend), in a node or through a remote client. The
 //! cluster's state machines must have [`LockExtension`](quorate_services::lock::LockExtension) and
-//! [`Events`](quorate_services::events::Events). Each case uses a namespace of its own in the organisation
-//! `conformance`, which must be empty.
+//! [`Events`](quorate_services::events::Events). Each case uses a namespace of its own in the
+//! organisation `conformance`, which must be empty.
 
 mod events;
 mod fixture;

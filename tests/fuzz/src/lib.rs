@@ -1,8 +1,8 @@
 //! Fuzz targets for all code that reads untrusted bytes.
 //!
 //! A [`Target`] is an ordinary function that panics if an invariant is violated. `cargo test -p
-//! quorate-fuzz` runs it on the inputs in `corpus/` and on its [seeds](Target::seeds). `tests/fuzz/run
-//! TARGET SECONDS` searches for new inputs with libFuzzer.
+//! quorate-fuzz` runs it on the inputs in `corpus/` and on its [seeds](Target::seeds).
+//! `tests/fuzz/run TARGET SECONDS` searches for new inputs with libFuzzer.
 //!
 //! 1. No input causes a panic.
 //! 2. A decoded value survives a round trip: an input has one meaning or is invalid.

@@ -21,7 +21,8 @@ pub enum Principal {
     Token(Arc<str>),
     /// Any local user of a development server.
     Developer,
-    /// A user that the application has authenticated, for the routes of a [`Mount`](crate::server::Mount).
+    /// A user that the application has authenticated, for the routes of a
+    /// [`Mount`](crate::server::Mount).
     ///
     /// The name has 1 to 64 letters, digits and `. _ - @`, and is not `quorate-root`. A request
     /// with any other name gets status 401.

@@ -1,8 +1,8 @@
 //! The table of all routes.
 //!
-//! A request reaches a route only after the [gate](crate::server::gate) has checked it. Unless its path is
-//! [public](is_public), it goes to the router of its principal, whose [`AppState`] has only that
-//! principal's rights. The server sets no deadline for a response, so a route may stream until
+//! A request reaches a route only after the [gate](crate::server::gate) has checked it. Unless its
+//! path is [public](is_public), it goes to the router of its principal, whose [`AppState`] has only
+//! that principal's rights. The server sets no deadline for a response, so a route may stream until
 //! [`AppState::closing`] completes.
 //!
 //! A node with a custom state machine has only the routes that [monitor](monitoring) it.

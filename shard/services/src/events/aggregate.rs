@@ -74,7 +74,8 @@ impl<A: Aggregate> Changes<A> {
     /// Calls `hook` with the new state and the raised events, if this attempt succeeds.
     ///
     /// Hooks run in order, before the command returns. A panic in one does not affect the others or
-    /// the result. A crash can skip them; a [subscription](crate::events::Subscription) misses nothing.
+    /// the result. A crash can skip them; a [subscription](crate::events::Subscription) misses
+    /// nothing.
     pub fn on_success(&mut self, hook: impl FnOnce(&A, &[A::Event]) + Send + 'static) {
         self.hooks.push(Box::new(hook));
     }

@@ -23,7 +23,8 @@ pub struct Event {
     /// The [time of its append](crate::events::Append::at), in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
-    /// The event's [type](crate::events::Append::typed_event). An event with a type also has a time.
+    /// The event's [type](crate::events::Append::typed_event). An event with a type also has a
+    /// time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_type: Option<String>,
 }
@@ -82,8 +83,8 @@ pub struct Head {
 }
 
 impl Head {
-    /// Returns the revision at which the stream was [closed](crate::events::EventStore::archive) for the
-    /// archive, or `None` if it is open.
+    /// Returns the revision at which the stream was [closed](crate::events::EventStore::archive)
+    /// for the archive, or `None` if it is open.
     pub fn closed_revision(&self) -> Option<u64> {
         self.lifecycle.closed
     }
@@ -117,8 +118,8 @@ pub struct Status {
     pub name: String,
     /// The log time at which the status was last set.
     pub since: LogTime,
-    /// The [time of the append](crate::events::Append::at) that set it, in milliseconds since the Unix
-    /// epoch.
+    /// The [time of the append](crate::events::Append::at) that set it, in milliseconds since the
+    /// Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
 }
@@ -223,7 +224,8 @@ pub struct ArchiveJob {
 pub struct ArchiveQueue {
     /// Their number.
     pub streams: u64,
-    /// How many of the [first ones](crate::events::limits::JOBS_EXAMINED_MAX) archivers have leased.
+    /// How many of the [first ones](crate::events::limits::JOBS_EXAMINED_MAX) archivers have
+    /// leased.
     pub leased: u64,
     /// Whether one can be leased now. The others are leased, or wait for a consumer group.
     pub is_ready: bool,

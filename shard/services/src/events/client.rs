@@ -40,8 +40,8 @@ pub enum Streams<'a> {
 }
 
 impl EventStore {
-    /// Creates a client for the cluster of `kv`. All nodes must have the [`Events`](crate::events::Events)
-    /// extension.
+    /// Creates a client for the cluster of `kv`. All nodes must have the
+    /// [`Events`](crate::events::Events) extension.
     pub fn new(kv: Kv) -> Self {
         Self { kv, within: DEFAULT_TIMEOUT }
     }
@@ -235,7 +235,8 @@ impl EventStore {
     }
 
     /// Returns the first page of [`events`](Self::events), or of [`load`](Self::load) if `after` is
-    /// `None`. More events follow if the page ends before [`Head::last`](crate::events::Head::last).
+    /// `None`. More events follow if the page ends before
+    /// [`Head::last`](crate::events::Head::last).
     ///
     /// # Errors
     ///

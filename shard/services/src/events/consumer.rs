@@ -343,8 +343,8 @@ impl Consumer {
     }
 
     /// Stores that the last batch is handled up to `upto`: its [`next`](Batch::next), or the
-    /// [position](crate::events::Event::place) of one of its events. Streams may move to other members
-    /// once the whole batch is committed, or the next one is requested.
+    /// [position](crate::events::Event::place) of one of its events. Streams may move to other
+    /// members once the whole batch is committed, or the next one is requested.
     ///
     /// Returns `false` if the lease had ended, so that another member may have got the same events.
     /// Abandon the batch then.

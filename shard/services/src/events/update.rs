@@ -74,9 +74,9 @@ impl EventStore {
     /// appended: the new events are folded and `decide` runs again. An empty [`Append`] ends the
     /// update without a write.
     ///
-    /// Each call reads the stream; an [`Executor`](crate::events::Executor) caches the state. If the stream
-    /// may be deleted and created again meanwhile, give the append a [time](Append::at). Only such
-    /// an append tells the new stream from the old one.
+    /// Each call reads the stream; an [`Executor`](crate::events::Executor) caches the state. If
+    /// the stream may be deleted and created again meanwhile, give the append a [time](Append::at).
+    /// Only such an append tells the new stream from the old one.
     ///
     /// # Errors
     ///

@@ -327,8 +327,9 @@ impl Locks {
 
     /// Lists the held locks whose names start with `prefix` and follow `after`, in byte order.
     ///
-    /// Returns at most `max` locks, capped at [`PAGE_LOCKS_MAX`](crate::lock::limits::PAGE_LOCKS_MAX). If
-    /// the page is full, there may be more.
+    /// Returns at most `max` locks, capped at
+    /// [`PAGE_LOCKS_MAX`](crate::lock::limits::PAGE_LOCKS_MAX). If the page is full, there may be
+    /// more.
     ///
     /// # Errors
     ///

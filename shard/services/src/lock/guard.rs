@@ -132,8 +132,8 @@ impl Guard {
     ///
     /// The lock outlives the guard and the process, until its TTL has passed since the last renewal
     /// or its lease ends. Any client can [renew](crate::lock::Locks::renew) or
-    /// [release](crate::lock::Locks::release_token) it with the token, or get a new guard with the name
-    /// of its [holder](crate::lock::LockOptions::holder).
+    /// [release](crate::lock::Locks::release_token) it with the token, or get a new guard with the
+    /// name of its [holder](crate::lock::LockOptions::holder).
     pub fn detach(self) -> u64 {
         self.detach_shared()
     }

@@ -215,8 +215,9 @@ impl Locks {
 
     /// Lists the leases from id `from` on. [`find`](Self::find) lists the locks in one.
     ///
-    /// Returns at most `max` leases, capped at [`PAGE_LEASES_MAX`](crate::lock::limits::PAGE_LEASES_MAX).
-    /// If the page is full, there may be more.
+    /// Returns at most `max` leases, capped at
+    /// [`PAGE_LEASES_MAX`](crate::lock::limits::PAGE_LEASES_MAX). If the page is full, there may be
+    /// more.
     ///
     /// # Errors
     ///

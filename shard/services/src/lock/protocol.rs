@@ -22,7 +22,8 @@
 //! | [`LEASES`] (query) | from which id, how many | a page of [`LeaseInfo`]s |
 //!
 //! [`RELEASE`], [`LEAVE`] and [`REVOKE_LEASE`] also end a claim or lease that a client has resumed
-//! since they were sent. [`Locks`](crate::lock::Locks) avoids that with a private operation of kind 218.
+//! since they were sent. [`Locks`](crate::lock::Locks) avoids that with a private operation of kind
+//! 218.
 //!
 //! [`LockFilter`]: crate::lock::LockFilter
 //! [`LockStatistics`]: crate::lock::LockStatistics
@@ -151,7 +152,8 @@ pub enum Acquired {
         /// Milliseconds until the lock expires, unless its holder renews or releases it.
         left_ms: u64,
     },
-    /// Another holder has the lock, and the queue is at its [limit](crate::lock::limits::WAITERS_MAX).
+    /// Another holder has the lock, and the queue is at its
+    /// [limit](crate::lock::limits::WAITERS_MAX).
     QueueFull,
 }
 

@@ -55,7 +55,8 @@ impl Operation<'_> {
     }
 }
 
-/// The counterpart of [`State`](crate::state::State) for gateways, which know a type only by its name.
+/// The counterpart of [`State`](crate::state::State) for gateways, which know a type only by its
+/// name.
 #[derive(Clone, Debug)]
 pub struct Untyped {
     pub(crate) kv: Kv,

@@ -194,7 +194,9 @@ fn check<T: Simulated>(
         return Err((Cause::Skipped, difference::<T>(attempt, PEERS.0, &after_restart, PEERS.1)));
     }
     let decode = |bytes: Vec<u8>| {
-        catch_panic(|| wire::decode(&bytes).map_err(|error| error.to_string())).map_err(|panic| panic.message).flatten()
+        catch_panic(|| wire::decode(&bytes).map_err(|error| error.to_string()))
+            .map_err(|panic| panic.message)
+            .flatten()
     };
     *restored = (view.encoded.clone().and_then(decode)).map_err(|it| {
         (Cause::Encoding, format!("the value cannot be stored and restored: {it}"))

@@ -1,5 +1,5 @@
-//! The operation [`END`](crate::lock::protocol::END), which first records an *intent* to end a claim or
-//! lease, and ends it once the client confirms that intent.
+//! The operation [`END`](crate::lock::protocol::END), which first records an *intent* to end a
+//! claim or lease, and ends it once the client confirms that intent.
 
 use quorate_shard::{Refusal, ShardContext};
 

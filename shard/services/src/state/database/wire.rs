@@ -18,7 +18,7 @@ pub(super) enum RequestError {
     #[error("this is no {what} for `{database}`, the database of this node")]
     OtherDatabase { what: &'static str, database: &'static str },
     #[error("the {what} for `{database}` cannot be decoded: {problem}")]
-    Malformed { what: &'static str, database: &'static str, problem: String },
+    Malformed { what: &'static str, database: &'static str, problem: wire::DecodeError },
 }
 
 /// Makes the payload of an encoded command or query for `D`.
