@@ -296,7 +296,7 @@ impl TryFrom<File> for Genesis {
 
     fn try_from(file: File) -> Result<Self, Self::Error> {
         let cluster = HEXLOWER
-            .decode(&file.cluster.as_bytes())
+            .decode(file.cluster.as_bytes())
             .ok()
             .and_then(|bytes| <[u8; 16]>::try_from(bytes).ok())
             .ok_or(FileError::Cluster)?;

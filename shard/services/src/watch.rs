@@ -22,10 +22,10 @@ mod cursor;
 mod error;
 mod event;
 mod options;
-mod watch;
+mod poll;
 
 pub use cursor::{ParseCursorError, WatchCursor};
 pub use error::WatchError;
 pub use event::WatchEvent;
 pub use options::WatchOptions;
-pub use watch::{Watch, sleep};
+pub use poll::{Watch, sleep};

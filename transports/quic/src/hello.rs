@@ -22,13 +22,13 @@ pub(crate) enum HelloError {
         "{who} speaks version {protocol} of the protocol, the other end speaks {PROTOCOL}; upgrade \
          the older one"
     )]
-    OtherProtocol { who: String, protocol: u32 },
+    Protocol { who: String, protocol: u32 },
     #[error("{who} claims to be in cluster {said}, but its certificate is for {certified}")]
-    OtherCluster { who: String, said: ClusterId, certified: ClusterId },
+    Cluster { who: String, said: ClusterId, certified: ClusterId },
     #[error("the certificate belongs to {certified}, but the hello names {said}")]
-    OtherName { certified: String, said: String },
+    Name { certified: String, said: String },
     #[error("{node} tried to reach {to}, but this is {me}; check its table of peers")]
-    OtherReceiver { node: NodeId, to: NodeId, me: NodeId },
+    Receiver { node: NodeId, to: NodeId, me: NodeId },
 }
 
 /// Identifies a node to a peer.
@@ -83,7 +83,7 @@ impl Hello {
         check(&node, self.protocol, self.cluster, cluster)?;
         check_name(&node, &self.node)?;
         if self.to != me {
-            return Err(HelloError::OtherReceiver { node, to: self.to, me });
+            return Err(HelloError::Receiver { node, to: self.to, me });
         }
         Ok(())
     }
@@ -217,14 +217,10 @@ fn check(
     cluster: ClusterId,
 ) -> Result<(), HelloError> {
     if protocol != PROTOCOL {
-        return Err(HelloError::OtherProtocol { who: who.to_string(), protocol });
+        return Err(HelloError::Protocol { who: who.to_string(), protocol });
     }
     if theirs != cluster {
-        return Err(HelloError::OtherCluster {
-            who: who.to_string(),
-            said: theirs,
-            certified: cluster,
-        });
+        return Err(HelloError::Cluster { who: who.to_string(), said: theirs, certified: cluster });
     }
     Ok(())
 }
@@ -233,6 +229,6 @@ fn check_name<T: Display + PartialEq>(certified: &T, said: &T) -> Result<(), Hel
     if said == certified {
         Ok(())
     } else {
-        Err(HelloError::OtherName { certified: certified.to_string(), said: said.to_string() })
+        Err(HelloError::Name { certified: certified.to_string(), said: said.to_string() })
     }
 }

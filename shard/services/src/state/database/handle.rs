@@ -24,9 +24,9 @@ use super::queries::Queries;
 use super::wire::{WITH_POSITION, body, payload};
 use crate::state::adapter::adapt_unresolved;
 use crate::state::commands::{Commands, cursor_after};
+use crate::state::handle::decode_answer;
 use crate::state::retries::{Retries, retry_read};
 use crate::state::since::ActiveVersion;
-use crate::state::state::decode_answer;
 use crate::state::untyped::{Untyped, not_active_error, with_size_hint};
 
 /// How the handles of a node or a client reach the databases.
