@@ -94,7 +94,7 @@ impl Shards {
     ///
     /// # Errors
     ///
-    /// Same as [`read`](Self::read).
+    /// Same as [`Shards::read`].
     pub fn query(&self, shard: &ShardKey, query: &[u8]) -> Result<Bytes, ReadError> {
         self.answer(shard, query, false)
     }
@@ -523,7 +523,7 @@ pub trait ShardsInternals {
     ///
     /// # Errors
     ///
-    /// Same as [`read`](Self::read).
+    /// Same as [`Shards::read`].
     ///
     /// # Panics
     ///

@@ -14,7 +14,7 @@
 //! seed gives the same run. The network delays, drops and duplicates messages. A disk makes writes
 //! durable in order, and a crash loses some or all of the others.
 //!
-//! Every turn of every case is checked against rules R1 to R11 of [`quorate_host_core::engine`], as
+//! Every turn of every case is checked against rules R1 to R11 of [`quorate_driver_api`], as
 //! far as they are observable from outside:
 //!
 //! | rule | check |

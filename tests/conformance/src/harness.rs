@@ -1,7 +1,7 @@
 //! The harness that drives engines without a host. It serves quorate's own tests, and may change.
 //!
 //! A [`Node`] plays the host of one engine, and checks each output against the rules of
-//! [`quorate_host_core::engine`]. It does nothing on its own: its owner decides when writes become
+//! [`quorate_driver_api`]. It does nothing on its own: its owner decides when writes become
 //! durable, messages arrive and timers fire.
 //!
 //! | owner | disks and links |
