@@ -23,6 +23,7 @@ pub(super) enum KeyError {
          or restore a backup into a new directory ({source})"
     )]
     Unusable { source: SetupError },
+    #[cfg(feature = "audit")]
     #[error(transparent)]
     Given(SetupError),
     #[error(
