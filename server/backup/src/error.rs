@@ -60,9 +60,9 @@ impl BackupError {
     /// Returns what the error means for the caller.
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Store(StoreError::Location { .. } | StoreError::Name { .. })
-            | Self::Refused { .. } => ErrorKind::Invalid,
-            Self::Store(_) | Self::Corrupt { .. } | Self::Thread(_) => ErrorKind::Fault,
+            Self::Store(error) => error.kind(),
+            Self::Refused { .. } => ErrorKind::Invalid,
+            Self::Corrupt { .. } | Self::Thread(_) => ErrorKind::Fault,
             Self::Source(error) => error.kind(),
             Self::Restore(error) => error.kind(),
             Self::Busy { .. } | Self::Expired { .. } => ErrorKind::Unavailable,

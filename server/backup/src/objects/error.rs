@@ -1,5 +1,6 @@
 //! The errors of a store.
 
+use quorate_replicator::{ErrorKind, into_error};
 use thiserror::Error;
 
 /// Why a store cannot be opened or used. The message never contains a secret.
@@ -40,6 +41,18 @@ pub enum StoreError {
         problem: String,
     },
 }
+
+impl StoreError {
+    /// Returns what the error means for the caller.
+    pub const fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Location { .. } | Self::Name { .. } => ErrorKind::Invalid,
+            Self::TooLarge { .. } | Self::Failed { .. } => ErrorKind::Fault,
+        }
+    }
+}
+
+into_error!(StoreError);
 
 /// A failure of a backend, to which the store adds the operation and the object.
 #[derive(Debug)]
