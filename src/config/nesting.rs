@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use toml::{Table, Value};
+use toml_writer::ToTomlKey as _;
 
 use super::builder::{self, BASE_DIR};
 use super::sections::PLUGGED;
@@ -37,10 +38,22 @@ impl<'de> Deserialize<'de> for Config {
 
 /// Leaves the ranges to the opening of the node, because the program may still add a secret.
 fn read(table: &Table) -> Result<Config, ConfigError> {
-    let (name, text) = ("nested configuration".into(), table.to_string().into());
+    let (name, text) = ("nested configuration".into(), dotted(table).join("\n").into());
     let mut config = builder::read(SourceText { name, text, directory: None })?;
     config.follow_secret();
     Ok(config)
+}
+
+/// Returns one line `SECTION.KEY = VALUE` for each key, so that an error quotes the whole key.
+fn dotted(table: &Table) -> Vec<String> {
+    let lines = table.iter().flat_map(|(key, value)| {
+        let key = key.as_str().to_toml_key();
+        match value.as_table().filter(|inner| !inner.is_empty()) {
+            Some(inner) => dotted(inner).iter().map(|line| format!("{key}.{line}")).collect(),
+            None => vec![format!("{key} = {value}")],
+        }
+    });
+    lines.collect()
 }
 
 /// Returns the keys that were set or changed, with paths that mean the same in any directory.
