@@ -29,10 +29,10 @@ use quorate_replicator::{
 use quorate_services::events::EventStore;
 use quorate_services::lock::Locks;
 use quorate_services::state::{Activator, LocalQueries};
-use quorate_shard::access::Caller;
-use quorate_shard::state::TypeStatus;
 #[cfg(feature = "quic")]
 use quorate_shard::ShardsInternals as _;
+use quorate_shard::access::Caller;
+use quorate_shard::state::TypeStatus;
 use quorate_shard::{Kv, Shards};
 
 use self::shared::{Shared, is_alone};

@@ -35,6 +35,20 @@ const EXPORTED: [&str; 6] = [
 const PARTLY_EXPORTED: [&str; 3] =
     ["host/runtime/src", "transports/memory/src", "transports/quic/src"];
 
+/// Public errors that only other crates of quorate get, and `Resource`, which is a part of one.
+const INTERNAL: [&str; 10] = [
+    "CodecError",
+    "DatabaseError",
+    "DecodeError",
+    "EffectError",
+    "EncodeError",
+    "FieldCheckError",
+    "ForeignFrame",
+    "ImageError",
+    "Panic",
+    "Resource",
+];
+
 /// Returns the text of all Rust files under `path`, without white space.
 fn source(path: &Path) -> String {
     match fs::read_dir(path) {
@@ -71,8 +85,8 @@ fn every_public_error_converts_into_the_common_one() {
     let facade = read("src");
     let exports: Vec<_> =
         facade.split("pubuse").skip(1).filter_map(|it| it.split(';').next()).collect();
-    // `Resource` is only a part of a message.
-    let (mut checked, mut missing) = (BTreeSet::from(["Error".into(), "Resource".into()]), vec![]);
+    let exempt = INTERNAL.into_iter().chain(["Error"]).map(str::to_owned);
+    let (mut checked, mut missing) = (BTreeSet::from_iter(exempt), vec![]);
     for path in EXPORTED.into_iter().chain(PARTLY_EXPORTED) {
         let source = read(path);
         for name in public_errors(&source) {

@@ -10,6 +10,7 @@ use std::process::Command;
 
 use cargo_metadata::camino::Utf8Path;
 use cargo_metadata::{DependencyKind, MetadataCommand};
+use syn::{Item, ItemMod, ItemUse, UseTree, Visibility};
 
 use crate::root;
 use crate::sources::each_source;
@@ -80,6 +81,26 @@ fn architecture_begins_with_the_folders_of_the_repository() {
     let shown = tree.lines().filter_map(|line| Some(line.split_once("/ ")?.0));
     let shown: BTreeSet<_> = shown.filter(|name| !name.starts_with(' ')).collect();
     assert_eq!(shown, FOLDERS.into_iter().chain(["benches", "deploy", "docs"]).collect());
+}
+
+#[test]
+fn root_of_the_facade_lists_at_most_90_names() {
+    fn count(tree: &UseTree) -> usize {
+        match tree {
+            UseTree::Path(path) => count(&path.tree),
+            UseTree::Group(group) => group.items.iter().map(count).sum(),
+            UseTree::Name(_) => 1,
+            UseTree::Glob(_) | UseTree::Rename(_) => panic!("list each export by its own name"),
+        }
+    }
+    let root = syn::parse_file(include_str!("../../src/lib.rs")).unwrap();
+    let names = root.items.iter().map(|item| match item {
+        Item::Use(ItemUse { vis: Visibility::Public(_), tree, .. }) => count(tree),
+        Item::Mod(ItemMod { vis: Visibility::Public(_), .. }) => 1,
+        _ => 0,
+    });
+    let names: usize = names.sum();
+    assert!(names <= 90, "the root has {names} names; export the new one from a module");
 }
 
 #[test]

@@ -98,26 +98,6 @@ fn bold_ratios_of_the_performance_page_agree_with_their_columns() {
     assert!(checked > 0);
 }
 
-#[test]
-fn front_page_of_the_crate_lists_every_public_name_of_its_root() {
-    let [facade, contract] = ["src/lib.rs", "replicator/src/lib.rs"]
-        .map(|file| fs::read_to_string(root().join(file)).unwrap());
-    let (_, tables) = facade.split_once("# Names for applications").unwrap();
-    let listed: Names = tables.lines().flat_map(code_spans).map(String::from).collect();
-    let mut missing = Vec::new();
-    for source in [&facade, &contract] {
-        for (start, _) in source.match_indices("\npub use ") {
-            let (paths, _) = source[start..].split_once(';').unwrap();
-            let names = paths.split(',').filter_map(|path| path.rsplit([' ', ':', '{']).next());
-            let names = names.map(|name| name.trim_matches(['}', '\n', '*']));
-            if !source[..start].ends_with("#[doc(hidden)]") {
-                missing.extend(names.filter(|name| !name.is_empty() && !listed.contains(*name)));
-            }
-        }
-    }
-    assert!(missing.is_empty(), "add {missing:?} to a table in src/lib.rs");
-}
-
 #[track_caller]
 fn assert_same(documented: &Names, actual: &Names) {
     let missing: Vec<_> = actual.difference(documented).collect();

@@ -12,7 +12,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if let Ok(number @ 1..=3) = argument.parse::<usize>() {
         let node = Node::open(cluster.nodes[number - 1].clone()).await?;
         let printer = node.subscribe(Scope::All, Cursor::now(), |frames, _cursor| {
-            frames.iter().for_each(|it| println!("{} in {}", it.position, it.frame.shard));
+            for accepted in frames {
+                println!("{} in {}", accepted.position, accepted.frame.shard);
+            }
             Ok(())
         });
         let _printer = printer.await?;

@@ -33,7 +33,7 @@ pub enum SnapshotDirection {
 }
 
 impl fmt::Display for SnapshotProgress {
-    /// Formats a status note, such as `snapshot at index 7: 12 of 40 MiB sent`.
+    /// Formats a status note, such as `snapshot at index 7: 12.0 MiB of 40.0 MiB sent`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { way, index, done, bytes, .. } = *self;
         if bytes == 0 {

@@ -43,7 +43,7 @@ async fn concurrent_receives_are_limited_and_interrupted_ones_are_evicted() {
     assert_eq!(node.snapshots.progress(GroupId::new(1)), []);
     assert_eq!(node.snapshots.progress(GROUP)[0].done, 5);
     let display = node.snapshots.progress(GROUP)[0].to_string();
-    assert_eq!(display, "snapshot at index 7: 0 of 1 KiB received");
+    assert_eq!(display, "snapshot at index 7: 5 B of 1000 B received");
     drop((first, third));
     node.close().await;
 }

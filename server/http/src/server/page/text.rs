@@ -55,7 +55,10 @@ mod tests {
     #[test]
     fn numbers_get_the_unit_that_suits_them() {
         assert_eq!([999, 1000, 1_002_003].map(count), ["999", "1,000", "1,002,003"]);
-        assert_eq!([0, 1536, 2 << 30, u64::MAX].map(bytes), ["0 B", "1.5 KiB", "2 GiB", "16 EiB"]);
+        assert_eq!(
+            [0, 1536, 2 << 30, u64::MAX].map(bytes),
+            ["0 B", "1.5 KiB", "2.0 GiB", "16.0 EiB"]
+        );
         assert_eq!([0.000_25, 0.001_24, 12.4].map(latency), ["250 µs", "1.2 ms", "12 s"]);
         let periods = [119, 120, 7200, 200_000].map(Duration::from_secs).map(period);
         assert_eq!(periods, ["119 s", "2 min", "2 h", "2 days"]);
