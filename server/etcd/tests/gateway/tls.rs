@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use quorate::tls::{Authority, CertificateInfo, Issued, Subject, Validity};
-use quorate::{ClusterId, Config, Node, NodeId};
+use quorate::{ClusterId, Config, Node, NodeId, ShardKey};
 use quorate_etcd_gateway::Gateway;
+use quorate_etcd_gateway::import::{Importer, SourceOptions};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -12,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::Code;
 
-use crate::harness::{Client, assert_fails};
+use crate::harness::{Client, PATIENCE, assert_fails};
 
 #[tokio::test]
 async fn only_a_client_of_the_cluster_or_a_mapped_name_is_a_principal() {
@@ -67,4 +68,23 @@ async fn only_a_client_of_the_cluster_or_a_mapped_name_is_a_principal() {
     assert_eq!(node.shards().namespaces("etcd", None, 9)[0].namespace(), "shop");
     assert_eq!(put_as(Some(&mapped)).await.unwrap(), 2);
     assert_eq!(node.shards().namespaces("etcd", None, 9)[0].namespace(), "kube");
+
+    let import = async |authority, key| {
+        let mut source = SourceOptions::default();
+        source.url = format!("https://localhost:{}", server.address().port());
+        source.authority_file = Some(at(authority));
+        source.identity_files = Some((at("api.pem"), at(key)));
+        let copy = ShardKey::new("etcd", "copy").unwrap();
+        Importer::begin(source, node.kv().clone(), copy, PATIENCE, drop).await?.finish().await
+    };
+    for (authority, key, cause) in [
+        ("foreign.pem", "api.key", "UnknownIssuer"),
+        ("api.key", "api.key", "api.key: it has no certificate"),
+        ("authority.pem", "api.pem", "api.pem: it has no key"),
+        ("authority.pem", "node.key", "node.key: "),
+    ] {
+        let error = import(authority, key).await.unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
+    assert_eq!(import("authority.pem", "api.key").await.unwrap().keys, 1);
 }
