@@ -335,10 +335,13 @@ async fn new_node_joins_under_load_although_it_is_killed_halfway() {
     place.start(4);
     let add = format!("--connect cluster/client/client.toml --within 1s member add {named}");
     let is_added = |place: &Place| place.run(&add);
-    let is_begun = |added: &std::result::Result<_, String>| {
-        added.as_ref().err().is_none_or(|error| error.contains("not finished"))
+    // A call that times out may not have added the node, so only the status tells.
+    let replicas = || {
+        let _ = is_added(&place);
+        let group = client.backend().status().groups.swap_remove(0);
+        group.members.len() + group.learners.len()
     };
-    until("n4 is added", PATIENCE, || is_added(&place), is_begun).await.ok();
+    until("n4 is added", PATIENCE, replicas, |replicas| *replicas == 4).await;
     // First in the transfer, and then in the install.
     for name in ["checkpoint", "database"] {
         let stored = || bytes_in(&place.data(4, name)).max(bytes_in(&place.data(4, "database")));
