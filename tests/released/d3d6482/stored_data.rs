@@ -10,11 +10,12 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::frame::SessionId;
 use quorate::events::{Append, Appended, Place};
 use quorate::kv::{DeleteOptions, Op, PutOptions, ReadOptions};
 use quorate::lock::LockOptions;
 use quorate::{
-    Config, Consistency, Decision, Frame, FrameId, Node, NodeBuilder, NodeId, SessionId, ShardKey,
+    Config, Consistency, Decision, Frame, FrameId, Node, NodeBuilder, NodeId, ShardKey,
 };
 use quorate_conformance::until;
 use quorate_transport_memory::MemoryHub;
