@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use tokio::task::{JoinError, JoinSet};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::nodes::open::Opened;
 
@@ -28,18 +28,19 @@ pub(crate) enum TaskError {
 pub(crate) struct Tasks {
     waiting: Vec<Task>,
     running: JoinSet<Result<(), TaskError>>,
-    stop: CancellationToken,
+    /// Dropped to stop the tasks.
+    wanted: DropGuard,
 }
 
 impl Tasks {
     pub(crate) fn new(waiting: Vec<Task>) -> Self {
-        Self { waiting, running: JoinSet::new(), stop: CancellationToken::new() }
+        Self { waiting, running: JoinSet::new(), wanted: CancellationToken::new().drop_guard() }
     }
 
     /// Starts the tasks. Later calls have no effect.
     pub(crate) fn start(&mut self, node: &Opened) {
         for task in self.waiting.drain(..) {
-            self.running.spawn(task(node, Box::pin(self.stop.clone().cancelled_owned())));
+            self.running.spawn(task(node, Box::pin(self.wanted.token().clone().cancelled_owned())));
         }
     }
 
@@ -55,7 +56,7 @@ impl Tasks {
 
     /// Stops the tasks, and waits until they have ended.
     pub(crate) async fn stop(mut self) {
-        self.stop.cancel();
+        drop(self.wanted);
         while self.running.join_next().await.is_some() {}
     }
 }
