@@ -73,16 +73,16 @@ async fn lesser_rights_allow_no_admin_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lesser_rights_allow_no_admin_request_under_quorum() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = signed_access::Cluster::open(directory.path()).await;
+    let signing = signed_access::SigningNode::open(directory.path()).await;
     let [alice_key, root_key] = ["alice.key", "root.key"].map(|file| {
         String::from(signed_access::keygen(&directory.path().join(file)).public().clone())
     });
-    let alice = cluster.client("alice", Some("alice.key")).await;
+    let alice = signing.client("alice", Some("alice.key")).await;
     let access = alice.access();
     access.change(|policy| policy.set_key(ROOT, &root_key), MINUTE).await.unwrap();
     access.change(|policy| policy.set_key("alice", &alice_key), MINUTE).await.unwrap();
     access.grant("alice", Pattern::all(), &[Right::Admin], MINUTE).await.unwrap();
-    let ann = cluster.node.authorizer("ann").kv().unwrap();
+    let ann = signing.node.authorizer("ann").kv().unwrap();
     for (_, _, seed) in runs().filter(|(driver, ..)| *driver == "quorum") {
         let granted = grant_lesser_rights(&access, &mut Rng::with_seed(seed)).await;
         assert_denials(ann.session().backend().admin(), true).await;
@@ -91,7 +91,7 @@ async fn lesser_rights_allow_no_admin_request_under_quorum() {
         }
     }
 
-    let remote = cluster.client("ann", None).await;
+    let remote = signing.client("ann", None).await;
     let transfer = async |client: &Client| {
         let (replicator, node) = (client.replicator(), NodeId::new(9));
         replicator.admin().transfer(GroupId::new(0), node, MINUTE).await.unwrap_err().to_string()
@@ -101,5 +101,5 @@ async fn lesser_rights_allow_no_admin_request_under_quorum() {
     let refused = alice.release(&Cursor::beginning()).await.unwrap_err().to_string();
     assert!(refused.contains("only `Stateless`"), "{refused}");
     tokio::join!(remote.close(), alice.close());
-    cluster.node.close().await.unwrap();
+    signing.node.close().await.unwrap();
 }

@@ -8,7 +8,7 @@ use quorate::{
     ShardKey,
 };
 
-use crate::signed_access::Cluster;
+use crate::signed_access::SigningNode;
 
 fn proposal(operation: &Op<'_>) -> Proposal {
     let proposal = Proposal::new(&ShardKey::new("acme", "orders").unwrap(), operation.encode());
@@ -27,9 +27,9 @@ async fn replicator_keeps_a_dropped_node_running_until_it_is_closed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_and_client_agree_on_decisions_and_call_handlers_at_their_close() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(directory.path()).await;
-    let remote = cluster.client("alice", None).await.replicator();
-    let both = [remote, Arc::clone(cluster.node.replicator())];
+    let signing = SigningNode::open(directory.path()).await;
+    let remote = signing.client("alice", None).await.replicator();
+    let both = [remote, Arc::clone(signing.node.replicator())];
     let create = Op::compare_and_swap(b"key", 0, b"");
     let (winner, loser) = (proposal(&create), proposal(&create));
     let mut positions = Vec::new();

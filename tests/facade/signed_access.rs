@@ -27,14 +27,15 @@ pub(crate) fn keygen(path: &Path) -> SigningKey {
     key
 }
 
-pub(crate) struct Cluster {
+/// A single validator that requires signed frames, and serves clients.
+pub(crate) struct SigningNode {
     dir: PathBuf,
     authority: Authority,
     config: Config,
     pub(crate) node: Node,
 }
 
-impl Cluster {
+impl SigningNode {
     pub(crate) async fn open(dir: &Path) -> Self {
         let authority = Authority::create("test", Validity::days(1)).unwrap();
         authority.save(&dir.join("ca.pem"), &dir.join("ca.key")).unwrap();
@@ -92,17 +93,17 @@ async fn may_put(kv: &Kv) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_key_of_a_principal_writes_in_its_name() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::open(dir.path()).await;
+    let signing = SigningNode::open(dir.path()).await;
     let [alice_key, root_key] = ["alice.key", "root.key"]
         .map(|file| String::from(keygen(&dir.path().join(file)).public().clone()));
 
-    let keyless = cluster.client("alice", None).await;
+    let keyless = signing.client("alice", None).await;
     let refused =
         keyless.access().forced().grant("alice", Pattern::all(), &Right::ALL, MINUTE).await;
     assert_eq!(refused.unwrap_err().denial().unwrap().kind, DenialKind::UnsafeChange);
-    assert!(may_put(keyless.kv()).await && may_put(cluster.node.kv()).await);
+    assert!(may_put(keyless.kv()).await && may_put(signing.node.kv()).await);
 
-    let alice = cluster.client("alice", Some("alice.key")).await;
+    let alice = signing.client("alice", Some("alice.key")).await;
     let access = alice.access();
     access.change(|policy| policy.set_key(ROOT, &root_key), MINUTE).await.unwrap();
     access.change(|policy| policy.set_key("alice", &alice_key), MINUTE).await.unwrap();
@@ -110,35 +111,35 @@ async fn only_the_key_of_a_principal_writes_in_its_name() {
     assert!(may_put(alice.kv()).await);
 
     // Neither a TLS certificate nor the node itself can speak for a principal.
-    let impostor = cluster.client(ROOT, Some("alice.key")).await;
+    let impostor = signing.client(ROOT, Some("alice.key")).await;
     assert!(!may_put(keyless.kv()).await && !may_put(impostor.kv()).await);
-    assert!(!may_put(cluster.node.kv()).await);
+    assert!(!may_put(signing.node.kv()).await);
     let attempt = alice.kv().session().begin(&shard(), Op::put(b"key", b"").encode(), None);
     let mut frames = [attempt.frame().clone()];
     alice.backend().signer().unwrap().unwrap().sign(&mut frames).unwrap();
     let [copied] = frames;
-    let forged = cluster.node.kv().session().propose(&shard(), copied.payload, MINUTE).await;
+    let forged = signing.node.kv().session().propose(&shard(), copied.payload, MINUTE).await;
     let error = forged.unwrap_err().to_string();
     assert!(error.contains("not signed with the key of alice"), "{error}");
 
     // The offline key recovers from a lockout.
     access.forced().change(|policy| policy.set_key("alice", &root_key), MINUTE).await.unwrap();
     assert!(!may_put(alice.kv()).await);
-    let root = cluster.client(ROOT, Some("root.key")).await;
+    let root = signing.client(ROOT, Some("root.key")).await;
     root.access().change(|policy| policy.set_key("alice", &alice_key), MINUTE).await.unwrap();
     assert!(may_put(alice.kv()).await);
 
     for client in [keyless, alice, impostor, root] {
         client.close().await;
     }
-    cluster.node.close().await.unwrap();
-    builtin::drivers().verify(&cluster.config, None).unwrap();
+    signing.node.close().await.unwrap();
+    builtin::drivers().verify(&signing.config, None).unwrap();
 
     // It also ends the protection after a switch to a driver without signed frames.
     builtin::drivers()
-        .switch(&cluster.config, "local", &builtin::SwitchOptions::default(), None)
+        .switch(&signing.config, "local", &builtin::SwitchOptions::default(), None)
         .unwrap();
-    let mut config = cluster.config;
+    let mut config = signing.config;
     config.driver.kind = "local".into();
     let node = Node::open(config).await.unwrap();
     assert!(!may_put(node.kv()).await);

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use quorate_conformance::until;
 use quorate_driver_local::{Local, LocalConfig};
-use quorate_host::{HostConfig, Hosted};
+use quorate_host::HostConfig;
 use quorate_replicator::{
-    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Event,
-    Frame, GroupId, MonotonicClock, NodeId, Outcomes, Pair, RestoreError, SessionId, ShardKey,
-    StateMachine,
+    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Durability, Event, Frame, GroupId,
+    NodeId, Outcomes, Pair, RestoreError, SessionId, ShardKey, StateMachine,
 };
 use quorate_storage::SimDisk;
 use tokio::sync::oneshot;
 
 use crate::cluster::Nodes;
+use crate::cluster::{Storage, open_single};
 use crate::counter::{Counter, frame, shard};
 
 /// Longer than any test runs.
@@ -110,9 +110,7 @@ async fn frames_are_applied_while_a_checkpoint_is_written() {
     };
     let mut config = HostConfig::default();
     config.checkpoint.log_bytes = 1;
-    let env = Env::new(NodeId::new(1), directory.path(), Arc::new(MonotonicClock::new()), 1);
-    let hosted = Hosted::new(Local, config);
-    let node = hosted.open(LocalConfig::default(), env, Box::new(machine)).await.unwrap();
+    let node = open_single(Local, Storage::Directory(directory.path()), config, machine).await;
     let mut events = node.admin().events();
 
     // The first batch makes a checkpoint due.
@@ -169,11 +167,8 @@ async fn checkpoint_waiting_for_space_blocks_no_other_group() {
     (config.groups, config.checkpoint.log_bytes) = (2, 1);
     config.log.segment_bytes = 8 << 20;
     config.log.block_bytes_max = 64 << 10;
-    config.disk = Some(Arc::new(disk.clone()));
     disk.set_capacity(Some(48 << 20));
-    let env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-    let hosted = Hosted::new(Local, config);
-    let node = hosted.open(LocalConfig::default(), env, Box::<Bulky>::default()).await.unwrap();
+    let node = open_single(Local, Storage::Simulated(&disk), config, Bulky::default()).await;
     let of_group = |group| {
         let mut names = (0..).map(|name: u32| ShardKey::new("org", &name.to_string()).unwrap());
         names.find(|shard| GroupId::of(shard, 2).number() == group).unwrap()
@@ -196,10 +191,7 @@ async fn pin_that_outlives_its_node_does_not_touch_the_files() {
     let open = async || {
         let mut config = HostConfig::default();
         config.checkpoint.log_bytes = 1;
-        config.disk = Some(Arc::new(disk.clone()));
-        let env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-        let hosted = Hosted::new(Local, config);
-        hosted.open(LocalConfig::default(), env, Box::<Counter>::default()).await.unwrap()
+        open_single(Local, Storage::Simulated(&disk), config, Counter::default()).await
     };
     let node = open().await;
     accept(&*node, Frame::open_session(SESSION, shard())).await;

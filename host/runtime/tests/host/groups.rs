@@ -10,12 +10,13 @@ use quorate_driver_api::{Engine, EngineDriver, Opening, Output};
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Accepted, Backend, Bytes, Capabilities, Cursor, Decision, Driver, Durability, Env, Frame,
-    FrameId, GroupId, Handler, HandlerError, MonotonicClock, NodeId, Position, ProposeError,
-    Resource, Scope, SessionId, ShardKey, SubscribeError,
+    Accepted, Backend, Bytes, Capabilities, Cursor, Decision, Driver, Frame, FrameId, GroupId,
+    Handler, HandlerError, Position, ProposeError, Resource, Scope, SessionId, ShardKey,
+    SubscribeError,
 };
 use tokio::sync::Notify;
 
+use crate::cluster::{Storage, open_single};
 use crate::counter::Counter;
 use crate::stallable::Stallable;
 
@@ -31,10 +32,7 @@ where
 {
     let mut config = HostConfig::default();
     (config.groups, config.subscriptions_max) = (2, 2);
-    let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-    env.durability = Durability::Memory;
-    let hosted = Hosted::new(driver, config);
-    hosted.open(LocalConfig::default(), env, Box::<Counter>::default()).await.unwrap()
+    open_single(driver, Storage::Memory, config, Counter::default()).await
 }
 
 /// A shard of each group.

@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use quorate_driver_local::{Local, LocalConfig};
-use quorate_host::{HostConfig, Hosted};
+use quorate_driver_local::Local;
+use quorate_host::HostConfig;
 use quorate_replicator::{
-    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Driver, Durability, Env, Frame,
-    Health, MonotonicClock, NodeId, Outcomes, RestoreError, SessionId, StateMachine,
+    Backend, Batch, CheckpointPairs, CheckpointReader, Decision, Frame, Health, Outcomes,
+    RestoreError, SessionId, StateMachine,
 };
 
+use crate::cluster::{Storage, open_single};
 use crate::counter::{Counter, frame, shard};
 
 /// Longer than any test runs.
@@ -54,14 +55,11 @@ impl StateMachine for Traced {
 
 /// Returns a node in memory with an open session.
 async fn open(inline_rounds: bool, may_block: bool) -> (Arc<dyn Backend>, Threads) {
-    let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-    env.durability = Durability::Memory;
     let mut config = HostConfig::default();
     config.inline_rounds = inline_rounds;
     let threads = Threads::default();
     let machine = Traced { counter: Counter::default(), may_block, threads: Arc::clone(&threads) };
-    let hosted = Hosted::new(Local, config);
-    let node = hosted.open(LocalConfig::default(), env, Box::new(machine)).await.unwrap();
+    let node = open_single(Local, Storage::Memory, config, machine).await;
     let _ = node.propose(Frame::open_session(SESSION, shard()), LONG).await.unwrap();
     (node, threads)
 }

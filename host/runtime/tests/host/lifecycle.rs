@@ -6,13 +6,12 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use quorate_driver_local::LocalConfig;
-use quorate_host::{HostConfig, Hosted};
+use quorate_host::HostConfig;
 use quorate_replicator::{
-    Backend, Consistency, Decision, Driver, Durability, Env, Frame, Health, MonotonicClock, NodeId,
-    ProposeError, ReadError, SessionId,
+    Backend, Consistency, Decision, Frame, Health, ProposeError, ReadError, SessionId,
 };
 
+use crate::cluster::{Storage, open_single};
 use crate::counter::{Counter, frame, shard};
 use crate::stallable::Stallable;
 
@@ -27,10 +26,7 @@ const SESSION: SessionId = SessionId::new([1; 16]);
 /// Returns a node in memory with an open session, and the switch that stalls it.
 async fn open(config: HostConfig) -> (Arc<dyn Backend>, Stallable) {
     let driver = Stallable::default();
-    let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-    env.durability = Durability::Memory;
-    let hosted = Hosted::new(driver.clone(), config);
-    let node = hosted.open(LocalConfig::default(), env, Box::<Counter>::default()).await.unwrap();
+    let node = open_single(driver.clone(), Storage::Memory, config, Counter::default()).await;
     let opened = node.propose(Frame::open_session(SESSION, shard()), LONG).await;
     assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
     (node, driver)

@@ -4,15 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_conformance::until;
-use quorate_driver_local::{Local, LocalConfig};
-use quorate_host::Hosted;
-use quorate_replicator::{
-    Backend, Consistency, Driver, Durability, Env, Frame, Histogram, MonotonicClock, NodeId,
-    SessionId,
-};
+use quorate_driver_local::Local;
+use quorate_replicator::{Backend, Consistency, Durability, Frame, Histogram, NodeId, SessionId};
 use quorate_storage::{Keep, SimDisk};
 
-use crate::cluster::host_config;
+use crate::cluster::{Storage, host_config, open_single};
 use crate::counter::{Counter, frame, shard};
 use crate::raft_cluster::RaftCluster;
 
@@ -23,11 +19,8 @@ const SESSION: SessionId = SessionId::new([1; 16]);
 
 async fn open_local(disk: &SimDisk) -> Arc<dyn Backend> {
     let mut config = host_config();
-    config.disk = Some(Arc::new(disk.clone()));
     config.checkpoint.log_bytes = 1000;
-    let env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-    let hosted = Hosted::new(Local, config);
-    hosted.open(LocalConfig::default(), env, Box::<Counter>::default()).await.unwrap()
+    open_single(Local, Storage::Simulated(disk), config, Counter::default()).await
 }
 
 #[tokio::test]

@@ -5,15 +5,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_driver_local::{Local, LocalConfig};
-use quorate_host::{HostConfig, Hosted, Retain};
+use quorate_driver_local::Local;
+use quorate_host::{HostConfig, Retain};
 use quorate_replicator::{
-    Accepted, Backend, Bytes, Consistency, Cursor, Decision, Driver, Env, Frame, FrameId, Handler,
-    HandlerError, MonotonicClock, NodeId, Position, ProposeError, Scope, SessionId, Subscription,
+    Accepted, Backend, Bytes, Consistency, Cursor, Decision, Frame, FrameId, Handler, HandlerError,
+    Position, ProposeError, Scope, SessionId, Subscription,
 };
 use quorate_storage::{Keep, SimDisk};
 use tokio::sync::watch;
 
+use crate::cluster::{Storage, open_single};
 use crate::counter::{Counter, frame, shard};
 
 /// The timeout of each step.
@@ -143,16 +144,14 @@ async fn open(
     disk: Option<&SimDisk>,
     journals: &[Arc<Journal>],
 ) -> (Arc<dyn Backend>, Vec<Subscription>) {
-    let env = Env::new(NodeId::new(1), directory, Arc::new(MonotonicClock::new()), 1);
     let mut config = HostConfig::default();
     // Checkpoint often, but retain the whole log for subscribers.
     config.checkpoint.log_bytes = 2 << 20;
     config.retain = Retain { bytes: u64::MAX, ..config.retain };
     config.log.segment_bytes = 8 << 20;
     config.log.block_bytes_max = 1 << 20;
-    config.disk = disk.map(|disk| Arc::new(disk.clone()) as _);
-    let hosted = Hosted::new(Local, config);
-    let node = hosted.open(LocalConfig::default(), env, Box::<Counter>::default()).await.unwrap();
+    let storage = disk.map_or(Storage::Directory(directory), Storage::Simulated);
+    let node = open_single(Local, storage, config, Counter::default()).await;
     let mut subscriptions = Vec::new();
     for journal in journals {
         subscriptions.push(subscribe(&*node, journal).await);

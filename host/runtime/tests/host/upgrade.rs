@@ -4,15 +4,14 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_driver_local::{Local, LocalConfig};
-use quorate_host::{HostConfig, Hosted};
-use quorate_replicator::{
-    Backend, Driver, Env, Health, MonotonicClock, NodeId, ProposeError, Session, SessionError,
-    ShardKey,
-};
+use quorate_driver_local::Local;
+use quorate_host::HostConfig;
+use quorate_replicator::{Backend, Health, ProposeError, Session, SessionError, ShardKey};
 use quorate_shard::kv::{PutOptions, ReadOptions};
 use quorate_shard::{Extension, Kv, Refusal, ShardContext, Shards, ShardsBuilder, Table, envelope};
 use quorate_storage::SimDisk;
+
+use crate::cluster::{Storage, open_single};
 
 /// Longer than any test runs.
 const LONG: Duration = Duration::from_secs(600);
@@ -49,12 +48,8 @@ impl Extension for Notes {
 }
 
 async fn open(disk: &SimDisk, builder: ShardsBuilder) -> (Arc<dyn Backend>, Kv, Shards) {
-    let mut config = HostConfig::default();
-    config.disk = Some(Arc::new(disk.clone()));
-    let env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
     let (machine, shards) = builder.build();
-    let hosted = Hosted::new(Local, config);
-    let node = hosted.open(LocalConfig::default(), env, Box::new(machine)).await.unwrap();
+    let node = open_single(Local, Storage::Simulated(disk), HostConfig::default(), machine).await;
     let kv = Kv::new(Arc::new(Session::new(Arc::clone(&node)).unwrap()), &shards);
     (node, kv, shards)
 }
