@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use futures_util::FutureExt as _;
 use quorate_replicator::Backend;
+use quorate_replicator::support::panic_message;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::problems::Reports;
@@ -36,9 +37,7 @@ impl Tasks {
         let (backend, reports) = (Weak::clone(&self.backend), Arc::clone(&self.reports));
         async move {
             let Err(panic) = AssertUnwindSafe(task).catch_unwind().await else { return };
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let message = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message");
-            let cause = format!("a background task has panicked: {message}");
+            let cause = format!("a background task has panicked: {}", panic_message(&*panic));
             tracing::error!(target: "quorate::fault", "the node stops, because {cause}");
             reports.fault.get_or_init(|| cause);
             if let Some(backend) = backend.upgrade() {

@@ -9,7 +9,9 @@ pub mod key_file;
 pub mod msgpack;
 pub mod new_path;
 pub mod own_disk;
+mod panics;
 mod planted;
 
 pub use backoff::Backoff;
 pub use in_flight::InFlight;
+pub use panics::panic_message;

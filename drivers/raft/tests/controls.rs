@@ -10,8 +10,8 @@ use quorate_driver_api::{
     ReadAnswer,
 };
 use quorate_driver_raft::{RaftConfig, RaftDriver};
-use quorate_host_core::panic_message;
 use quorate_replicator::Capabilities;
+use quorate_replicator::support::panic_message;
 
 /// The injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

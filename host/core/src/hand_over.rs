@@ -91,8 +91,11 @@ impl Inheritance {
 
 /// Makes `state` continue in `timeline`.
 pub(crate) fn fork(state: &mut GroupState, timeline: Timeline) -> Result<(), HandOverError> {
-    let begun = catch_panic(|| state.begin_timeline(timeline)).map_err(|panic| panicked(&panic))?;
-    begun.map_err(|refused| HandOverError::Faulted { cause: refused.reason })
+    let begun = catch_panic(|| {
+        let checked = state.machine().check_timeline(&timeline);
+        checked.map(|()| state.begin_timeline(timeline))
+    });
+    begun.map_err(|panic| panicked(&panic))?.map_err(|cause| HandOverError::Faulted { cause })
 }
 
 fn panicked(panic: &CaughtPanic) -> HandOverError {

@@ -61,7 +61,7 @@ pub use kept::release::release_payload;
 pub use log::backlog::Backlog;
 pub use log::proved::ProvedBatch;
 pub use meter::TurnTimes;
-pub use panics::{CaughtPanic, catch_panic, panic_message};
+pub use panics::{CaughtPanic, catch_panic};
 pub use peers::liveness::Liveness;
 pub use peers::peer_set::{MemberList, PeerSet};
 pub use peers::sent::Sent;

@@ -2,6 +2,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use quorate_replicator::support::panic_message;
+
 /// A panic that [`catch_panic`] has caught. It displays as its message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -9,15 +11,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 pub struct CaughtPanic {
     /// The message of the panic.
     pub message: String,
-}
-
-/// Returns the message of a panic payload.
-pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
-    panic
-        .downcast_ref::<String>()
-        .map(String::as_str)
-        .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("no message")
 }
 
 /// Runs `work` and catches any panic.

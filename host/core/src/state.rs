@@ -212,14 +212,6 @@ impl std::fmt::Debug for StateCheckpoint {
     }
 }
 
-/// The state machine cannot continue in a forked timeline.
-#[derive(Debug, thiserror::Error)]
-#[error("{reason}")]
-pub(crate) struct TimelineRefused {
-    /// The text from [`StateMachine::check_timeline`].
-    pub(crate) reason: String,
-}
-
 impl GroupState {
     /// Creates the state before the first batch.
     pub(crate) fn new(
@@ -462,6 +454,10 @@ impl GroupState {
         }
     }
 
+    pub(crate) fn machine(&self) -> &dyn StateMachine {
+        &*self.machine
+    }
+
     /// Returns the timeline.
     pub(crate) const fn timeline(&self) -> Timeline {
         self.timeline
@@ -471,16 +467,17 @@ impl GroupState {
         self.history_id
     }
 
-    /// Continues in a forked timeline. [`begin_epoch`](Self::begin_epoch) must follow.
-    pub(crate) fn begin_timeline(&mut self, timeline: Timeline) -> Result<(), TimelineRefused> {
-        self.machine.check_timeline(&timeline).map_err(|reason| TimelineRefused { reason })?;
+    /// Continues in a forked timeline, which the state machine has [accepted].
+    /// [`begin_epoch`](Self::begin_epoch) must follow.
+    ///
+    /// [accepted]: StateMachine::check_timeline
+    pub(crate) fn begin_timeline(&mut self, timeline: Timeline) {
         (self.timeline, self.history_id) = (timeline, None);
         self.raise_protocol(ProtocolVersion::OLDEST_PROPOSED);
         // Nodes of two timelines then never agree on a hash, even before their next frames.
         let forked = [&self.history.hash()[..], &msgpack::encode(&timeline)].concat();
         self.history = History::new(self.applied(), blake3::hash(&forked).into());
         self.machine.begin_timeline(&timeline);
-        Ok(())
     }
 
     /// Starts the next epoch at a dedicated index that holds no frames.

@@ -2,30 +2,24 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use quorate_replicator::support::panic_message;
+
 /// Decoding takes a few kilobytes for each level. Only the used part takes memory.
 const STACK_BYTES: usize = 256 << 20;
 
 /// A panic in the application's code.
 #[derive(Clone, Debug, thiserror::Error)]
+#[error("it panicked: {message:.500}")]
 #[non_exhaustive]
-pub enum Panic {
-    /// The first 500 characters of its message.
-    #[error("it panicked: {0}")]
-    WithMessage(String),
-    /// The payload of the panic is not text.
-    #[error("it panicked: no message")]
-    WithoutMessage,
+pub struct Panic {
+    /// The message of the panic.
+    pub message: String,
 }
 
 /// Runs `work`, and returns its panic as an error.
 pub(crate) fn catching<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
-        let message = panic.downcast_ref::<String>().map(String::as_str);
-        match message.or_else(|| panic.downcast_ref::<&str>().copied()) {
-            Some(message) => Panic::WithMessage(format!("{message:.500}")),
-            None => Panic::WithoutMessage,
-        }
-    })
+    catch_unwind(AssertUnwindSafe(work))
+        .map_err(|panic| Panic { message: panic_message(&*panic).to_owned() })
 }
 
 /// Like [`catching`], for work that has an error of its own.

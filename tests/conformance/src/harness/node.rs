@@ -12,7 +12,7 @@ use quorate_driver_api::{
     Checkpointed, Deliver, Delivery, Engine, EngineDriver, Input, Now, Opening, Outgoing, Output,
     TimerId,
 };
-use quorate_host_core::panic_message;
+use quorate_replicator::support::panic_message;
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Entry, Index, Seq};
 

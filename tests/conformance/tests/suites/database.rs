@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use quorate_conformance::DatabaseFactory;
 use quorate_conformance::database::{CASES, Disk, Redb, RedbCommand, RedbQuery, SimDisk, database};
-use quorate_host_core::panic_message;
+use quorate_replicator::support::panic_message;
 use quorate_services::state::database::{Context, Database, Pair, Result, Snapshot};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
