@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_replicator::{Clock, Problem};
 
 use crate::Config;
@@ -34,7 +34,7 @@ impl Unstarted {
         let keys = all.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, _)| key);
         let (keys, due_at) = (Mutex::new(keys.collect()), clock.now().saturating_add(GRACE_PERIOD));
         let unstarted = Arc::new(Self { keys, clock: Arc::clone(clock), due_at });
-        if !unstarted.keys().is_empty() {
+        if !unstarted.keys.lock().is_empty() {
             let unstarted = Arc::downgrade(&unstarted);
             // A single node needs no timers in its runtime. Without the thread, the status still
             // has the problem.
@@ -50,7 +50,7 @@ impl Unstarted {
     }
 
     pub(crate) fn remove(&self, key: &str) {
-        self.keys().retain(|known| *known != key);
+        self.keys.lock().retain(|known| *known != key);
     }
 
     /// Returns the message of the problem `service_not_running`, if the node has it.
@@ -59,11 +59,7 @@ impl Unstarted {
     }
 
     fn message(&self) -> Option<String> {
-        let keys = Some(self.keys().join(" and ")).filter(|keys| !keys.is_empty())?;
+        let keys = Some(self.keys.lock().join(" and ")).filter(|keys| !keys.is_empty())?;
         Some(format!("the program ignores the setting of {keys}"))
-    }
-
-    fn keys(&self) -> MutexGuard<'_, Vec<&'static str>> {
-        self.keys.lock()
     }
 }

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_replicator::limits::GROUPS_MAX;
 use quorate_replicator::support::Backoff;
 use quorate_replicator::{Event, Health, NodeId, Status, Timeline};
@@ -117,12 +117,8 @@ impl Links {
             leader: None,
             shunned: BTreeMap::new(),
         };
-        links.task().spawn(manager.run());
+        links.task.lock().spawn(manager.run());
         links
-    }
-
-    fn task(&self) -> MutexGuard<'_, JoinSet<()>> {
-        self.task.lock()
     }
 
     /// Returns the link in use, if any, without checking whether it has just been lost.
@@ -270,13 +266,13 @@ impl Links {
 
     /// Closes the connection, and fails the calls that wait for one.
     pub(crate) fn close(&self) {
-        self.task().abort_all();
+        self.task.lock().abort_all();
         self.state.send_replace(ConnectionState::Closed);
     }
 
     /// Runs `task` until the client closes.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.task().spawn(task);
+        self.task.lock().spawn(task);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_driver_raft::forming::{Enrolment, Newcomer};
 use quorate_host::DamagedNode;
 use quorate_replicator::support::Backoff;
@@ -62,7 +62,7 @@ async fn attempt(
     let mut logged: Option<(Instant, String)> = None;
     let enrolled = loop {
         let mut answers = introduce(&network, &settings.own, settings.seeds()).await;
-        answers.values().flatten().for_each(|answer| listener.newcomer().hear(answer));
+        answers.values().flatten().for_each(|answer| listener.newcomer.lock().hear(answer));
         // The cluster may be split. If a member answers at an address in `cluster.join`, ignore the
         // answers from all other addresses.
         let is_chosen = |address: &String| settings.cluster.join.contains(address);
@@ -82,7 +82,7 @@ async fn attempt(
                 && !it.founders.contains(&it.node)
                 && began.elapsed() < patience
         };
-        let decided = listener.newcomer().decide(&answers, settings.may_found(), &mut random);
+        let decided = listener.newcomer.lock().decide(&answers, settings.may_found(), &mut random);
         let reason = match decided {
             Ok(it) if it.founders.contains(&it.node) && has_set_data_aside => {
                 "this node has set its damaged data aside, and waits for a member of its cluster"
@@ -132,15 +132,9 @@ struct Listener {
     newcomer: Mutex<Newcomer>,
 }
 
-impl Listener {
-    fn newcomer(&self) -> MutexGuard<'_, Newcomer> {
-        self.newcomer.lock()
-    }
-}
-
 impl Introductions for Listener {
     fn answer(&self, message: &[u8]) -> Result<Bytes, IntroductionRefusal> {
-        self.newcomer().hear_dialler(&decode_received(message)?);
+        self.newcomer.lock().hear_dialler(&decode_received(message)?);
         Ok(self.own.clone())
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 const SLICE_MICROS: u64 = 1000;
@@ -45,17 +45,13 @@ impl Turns {
     }
 
     fn enqueue(self: &Arc<Self>, waker: &Waker) {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         let is_first = waiting.is_none();
         waiting.get_or_insert_default().push_back(waker.clone());
         drop(waiting);
         if is_first {
             tokio::spawn(Dispenser(Arc::clone(self)).run());
         }
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, Option<VecDeque<Waker>>> {
-        self.waiting.lock()
     }
 }
 
@@ -70,7 +66,7 @@ impl Dispenser {
             tokio::task::yield_now().await;
             let was_used_up = self.0.used_micros.swap(0, Relaxed) >= SLICE_MICROS;
             count = if was_used_up { count.div_ceil(2) } else { count.saturating_mul(4) };
-            match self.0.waiting().as_mut().filter(|waiting| waiting.len() > count) {
+            match self.0.waiting.lock().as_mut().filter(|waiting| waiting.len() > count) {
                 Some(waiting) => waiting.drain(..count).for_each(Waker::wake),
                 None => return,
             }
@@ -80,7 +76,7 @@ impl Dispenser {
 
 impl Drop for Dispenser {
     fn drop(&mut self) {
-        let rest = self.0.waiting().take();
+        let rest = self.0.waiting.lock().take();
         rest.into_iter().flatten().for_each(Waker::wake);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_replicator::{
     Accepted, Backend, Cursor, Handler, HandlerError, Position, Scope, SubscribeError,
     Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
@@ -82,11 +82,7 @@ impl AuthorizedHandler {
 
     /// Adopts the node's cursor if the principal still has its right.
     fn reach(&self, cursor: &Cursor) -> Result<(), Denial> {
-        self.check().map(|()| self.handled().merge(cursor))
-    }
-
-    fn handled(&self) -> MutexGuard<'_, Cursor> {
-        self.handled.lock()
+        self.check().map(|()| self.handled.lock().merge(cursor))
     }
 }
 
@@ -121,7 +117,7 @@ impl Handler for AuthorizedHandler {
         };
         let replies = replies.filter(|_| batch.iter().all(may_read));
         self.inner.handle_with_cursor(batch, replies, cursor).await?;
-        self.handled().advance(last.position);
+        self.handled.lock().advance(last.position);
         Ok(())
     }
 
@@ -163,7 +159,7 @@ impl SubscriptionControl for Control {
         let cursor = self.inner.cursor();
         match self.handler.reach(&cursor) {
             Ok(()) => cursor,
-            Err(_) => self.handler.handled().clone(),
+            Err(_) => self.handler.handled.lock().clone(),
         }
     }
 

@@ -42,7 +42,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 pub use backend::FileBackend;
 pub use error::CheckpointError;
@@ -187,7 +187,7 @@ impl CheckpointStore {
 
     /// Returns the metadata of the newest checkpoint, if there is one.
     pub fn latest(&self) -> Option<CheckpointMeta> {
-        self.current().latest.as_ref().map(|(meta, _)| meta.clone())
+        self.current.lock().latest.as_ref().map(|(meta, _)| meta.clone())
     }
 
     /// Returns the size of a group's file.
@@ -206,7 +206,7 @@ impl CheckpointStore {
 
     /// Returns the pair counts and digests of the newest checkpoint.
     pub fn summary(&self) -> Summary {
-        self.current().latest.as_ref().map(|&(_, summary)| summary).unwrap_or_default()
+        self.current.lock().latest.as_ref().map(|&(_, summary)| summary).unwrap_or_default()
     }
 
     /// Writes a checkpoint atomically and durably.
@@ -233,7 +233,7 @@ impl CheckpointStore {
     ) -> Result<bool, CheckpointError> {
         let _writer = self.writer.lock();
         self.first_error.check()?;
-        let Current { database, latest } = self.current().clone();
+        let Current { database, latest } = self.current.lock().clone();
         let mut summary = Summary::default();
         if let Some((newest, known)) = latest {
             if write.meta.index < newest.index {
@@ -277,7 +277,7 @@ impl CheckpointStore {
         match written {
             Ok(true) => {
                 self.first_error.is_disk_full.store(false, Relaxed);
-                self.current().latest = Some((meta.clone(), summary));
+                self.current.lock().latest = Some((meta.clone(), summary));
                 self.freed_bytes.fetch_add(resized.freed_bytes, Relaxed);
                 self.record_growth(resized.net_bytes);
                 match self.first_error.run("write a checkpoint", || database.settle()) {
@@ -299,7 +299,7 @@ impl CheckpointStore {
     /// Reopens the file after a write hit a full disk, because redb refuses all further operations.
     /// If the disk is too full even for that, the next write tries again.
     fn reopen(&self) -> Result<(), CheckpointError> {
-        let sums = self.current().database.as_ref().map(|it| it.sums()).unwrap_or_default();
+        let sums = self.current.lock().database.as_ref().map(|it| it.sums()).unwrap_or_default();
         let open =
             || open_checkpoint(&*self.disk, &self.paths.file, self.mode, self.cache_bytes, &sums);
         // This releases the disk space that the failed write used.
@@ -307,7 +307,7 @@ impl CheckpointStore {
             |it: Current| it.database.and_then(Arc::into_inner).map(Database::trim_and_close);
         match open().map(trim).and_then(|_| open()) {
             Ok(opened) => {
-                *self.current() = opened;
+                *self.current.lock() = opened;
                 Ok(())
             }
             Err(error) => match self.open_failed("reopen a checkpoint", error) {
@@ -446,7 +446,7 @@ impl CheckpointStore {
             .map_err(|error| self.first_error.fault("replace a checkpoint", error))?;
         let current = Current { database: Some(database), latest: Some(latest) };
         // Closing a large file is slow, so it happens outside of the lock.
-        let replaced = std::mem::replace(&mut *self.current(), current);
+        let replaced = std::mem::replace(&mut *self.current.lock(), current);
         drop(replaced);
         self.first_error.is_disk_full.store(false, Relaxed);
         self.freed_bytes.store(0, Relaxed);
@@ -550,7 +550,7 @@ impl CheckpointStore {
             return Ok(false);
         }
         // Held throughout, so that no reader pins pages while they move.
-        let mut current = self.current();
+        let mut current = self.current.lock();
         let Some(database) = &mut current.database else { return Ok(false) };
         let Some(database) = Arc::get_mut(database) else {
             return Err(CheckpointError::Pinned);
@@ -580,7 +580,7 @@ impl CheckpointStore {
         });
         let database =
             Arc::new(made.map_err(|error| self.open_failed("create a checkpoint", error))?);
-        self.current().database = Some(Arc::clone(&database));
+        self.current.lock().database = Some(Arc::clone(&database));
         Ok(database)
     }
 
@@ -596,9 +596,5 @@ impl CheckpointStore {
             error => io::Error::other(error.to_string()),
         };
         self.first_error.fault(what, redb::Error::Io(error))
-    }
-
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock()
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::{Kv, Session, ShardKey, Status};
 use serde_json::json;
@@ -76,7 +76,7 @@ async fn measure(
     while let Some(ended) = callers.join_next().await {
         ended.map_err(Failure::service)??;
     }
-    let whole = run.measured();
+    let whole = run.measured.lock();
     let elapsed = begun.elapsed();
     let failed = run.failed.load(Ordering::Relaxed);
     let status = target.backend().status();
@@ -106,10 +106,6 @@ struct Run {
 }
 
 impl Run {
-    fn measured(&self) -> MutexGuard<'_, Measured> {
-        self.measured.lock()
-    }
-
     /// Opens a session in each group, with a put. The callers report any failure.
     async fn open(self: Arc<Self>, kv: Kv) {
         let BenchArgs { keys, value_bytes, reads, .. } = self.arguments;
@@ -144,7 +140,7 @@ impl Run {
                 put.err().map(|error| error.to_string())
             };
             match problem {
-                None => self.measured().answered(began, Instant::now()),
+                None => self.measured.lock().answered(began, Instant::now()),
                 Some(problem) if is_forbidden(&problem) => return Err(Failure::service(problem)),
                 Some(problem) => {
                     if self.failed.fetch_add(1, Ordering::Relaxed) < PROBLEMS_SHOWN_MAX {

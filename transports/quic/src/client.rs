@@ -5,7 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_replicator::NodeId;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -149,7 +149,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
     ///
     /// The identity is not this client's. The current one stays in use.
     pub fn reload_identity(&self, identity: Identity) -> Result<(), NetworkError> {
-        let (sockets, mut own) = (self.sockets.lock(), self.identity());
+        let (sockets, mut own) = (self.sockets.lock(), self.identity.lock());
         if identity.subject() != own.subject() {
             let problem = format!(
                 "the certificate belongs to {}, not to {}",
@@ -161,10 +161,6 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
         sockets.v4.iter().chain(&sockets.v6).for_each(|it| it.set_identity(&identity));
         *own = identity;
         Ok(())
-    }
-
-    fn identity(&self) -> MutexGuard<'_, Identity> {
-        self.identity.lock()
     }
 
     /// Dials the node at `host:port`, and returns after the hello exchange.
@@ -252,7 +248,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
             StreamError::Lost(error) => lost(&who, &error),
             other => away(CloseCode::Protocol, format!("{who} sent no valid hello: {other}")),
         };
-        let cluster = self.identity().cluster();
+        let cluster = self.identity.lock().cluster();
         let name = self.name.as_str().to_owned();
         let hello = ClientHello { protocol: PROTOCOL, cluster, name }.encode();
         let stall_timeout = self.limits.stall_timeout;
@@ -296,7 +292,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
         }
         let endpoint = self
             .protocol
-            .bind((from, 0).into(), &self.identity(), &self.limits, Arc::clone(&self.tasks))
+            .bind((from, 0).into(), &self.identity.lock(), &self.limits, Arc::clone(&self.tasks))
             .map_err(|error| ConnectError::Socket { from, problem: error.to_string() })?;
         Ok(Arc::clone(cached.insert(endpoint)))
     }

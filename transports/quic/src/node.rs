@@ -125,7 +125,7 @@ impl Node {
     /// Sets the receiver of messages, unless the node has closed. Panics on a second call, because
     /// a node has only one receiver.
     pub(crate) fn set_inbound(&self, inbound: Arc<dyn Inbound>) {
-        let mut running = self.running();
+        let mut running = self.running.lock();
         if running.endpoint.is_some() {
             assert!(running.inbound.is_none(), "receive was called twice on {}", self.id);
             running.inbound = Some(inbound);
@@ -133,12 +133,12 @@ impl Node {
     }
 
     pub(crate) fn inbound(&self) -> Option<Arc<dyn Inbound>> {
-        self.running().inbound.clone()
+        self.running.lock().inbound.clone()
     }
 
     /// Sets the handler for new client connections.
     pub(crate) fn serve_clients(&self, clients: Arc<dyn Clients>) {
-        let mut running = self.running();
+        let mut running = self.running.lock();
         // A closing node has released its handlers, and must not retain a new one.
         if running.endpoint.is_some() {
             running.clients = Some(clients);
@@ -147,20 +147,20 @@ impl Node {
 
     /// Drops the client handler, and closes all client connections.
     pub(crate) fn refuse_clients(&self) {
-        self.running().clients = None;
+        self.running.lock().clients = None;
         self.connected_clients().close_all(&format!("{} no longer serves clients", self.id));
     }
 
     pub(crate) fn clients(&self) -> Option<Arc<dyn Clients>> {
-        self.running().clients.clone()
+        self.running.lock().clients.clone()
     }
 
     pub(crate) fn set_introductions(&self, introductions: Arc<dyn Introductions>) {
-        self.running().introductions = Some(introductions);
+        self.running.lock().introductions = Some(introductions);
     }
 
     pub(crate) fn introductions(&self) -> Option<Arc<dyn Introductions>> {
-        self.running().introductions.clone()
+        self.running.lock().introductions.clone()
     }
 
     pub(crate) fn connected_clients(&self) -> MutexGuard<'_, ConnectedClients> {
@@ -168,7 +168,7 @@ impl Node {
     }
 
     pub(crate) fn endpoint(&self) -> Option<Arc<dyn Endpoint>> {
-        self.running().endpoint.clone()
+        self.running.lock().endpoint.clone()
     }
 
     /// Returns a copy of the peer table.
@@ -290,7 +290,7 @@ impl Node {
 
     /// Runs `task` until it ends or the node closes; drops it if the node has closed.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        if let Some(tasks) = &self.running().tasks {
+        if let Some(tasks) = &self.running.lock().tasks {
             tasks.spawn_on(task, &self.runtime);
         }
     }
@@ -303,7 +303,7 @@ impl Node {
 
     /// Returns the number of running tasks, including the endpoint's.
     pub(crate) fn tasks(&self) -> usize {
-        let own = self.running().tasks.as_ref().map_or(0, TaskSet::running);
+        let own = self.running.lock().tasks.as_ref().map_or(0, TaskSet::running);
         own + self.endpoint_tasks.running()
     }
 
@@ -358,7 +358,7 @@ impl Node {
     /// Closes all connections and starts to stop all tasks. Idempotent.
     pub(crate) fn begin_close(&self) {
         let Running { endpoint, tasks, inbound, clients, introductions } =
-            std::mem::take(&mut *self.running());
+            std::mem::take(&mut *self.running.lock());
         drop((inbound, clients, introductions));
         let (Some(endpoint), Some(tasks)) = (endpoint, tasks) else { return };
         self.is_closed.store(true, Ordering::Release);
@@ -380,10 +380,6 @@ impl Node {
     pub(crate) async fn ended(&self) {
         // This node owns the sender, so waiting cannot fail.
         let _ = self.ended.subscribe().wait_for(|ended| *ended).await;
-    }
-
-    fn running(&self) -> MutexGuard<'_, Running> {
-        self.running.lock()
     }
 }
 

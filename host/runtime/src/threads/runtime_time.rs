@@ -7,7 +7,7 @@
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_host_core::Effects;
 use quorate_replicator::{Clock, Durability, Env};
 use quorate_storage::Seq;
@@ -90,7 +90,7 @@ impl RuntimeTime {
     /// Arranges a [`Command::Tick`] at `deadline`. Call it before waiting for the inbox.
     pub(crate) fn wake_at(&self, deadline: Option<Duration>, disk_is_full: bool) {
         // Writes to a full disk can wait forever, and their callers must be able to time out.
-        self.hold.state().awaits_io =
+        self.hold.state.lock().awaits_io =
             !disk_is_full && self.groups.iter().any(|pending| *pending != PendingIo::default());
         self.deadline.send_replace(deadline);
     }
@@ -138,15 +138,9 @@ struct HoldState {
     awaits_io: bool,
 }
 
-impl Hold {
-    fn state(&self) -> MutexGuard<'_, HoldState> {
-        self.state.lock()
-    }
-}
-
 impl Activity for Hold {
     fn busy(&self) {
-        self.state().task.get_or_insert_with(|| {
+        self.state.lock().task.get_or_insert_with(|| {
             let (release, released) = mpsc::channel();
             self.runtime.spawn_blocking(move || released.recv_timeout(HOLD_MAX));
             release
@@ -154,7 +148,7 @@ impl Activity for Hold {
     }
 
     fn idle(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.awaits_io {
             state.task = None;
         }

@@ -12,7 +12,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_replicator::Clock;
 use tokio::sync::oneshot::{self, error::RecvError};
 
@@ -63,7 +63,7 @@ impl Watchdog {
                 {}
             }
         })?;
-        watchdog.state().thread = Some(thread);
+        watchdog.state.lock().thread = Some(thread);
         Ok(watchdog)
     }
 
@@ -78,7 +78,7 @@ impl Watchdog {
 
     /// Ends the thread. Returns `false` if it panicked.
     pub(crate) fn join(&self) -> bool {
-        let thread = self.state().thread.take();
+        let thread = self.state.lock().thread.take();
         thread.is_none_or(Worker::join)
     }
 
@@ -86,7 +86,7 @@ impl Watchdog {
     fn check(&self) -> bool {
         let is_blocked = self.inbox.is_blocked_for(INTERVAL) || self.held.load(SeqCst) > 0;
         let now = is_blocked.then(|| self.clock.now());
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.free.len() == state.slots.len() {
             (state.slots, state.free, state.is_checking) = (Vec::new(), Vec::new(), false);
             return false;
@@ -97,10 +97,6 @@ impl Watchdog {
         drop(state);
         overdue.into_iter().for_each(|(_, waker)| waker.wake());
         true
-    }
-
-    fn state(&self) -> MutexGuard<'_, WatchdogState> {
-        self.state.lock()
     }
 }
 
@@ -137,7 +133,7 @@ impl<T> Future for Waiting<'_, T> {
         if let Poll::Ready(answer) = Pin::new(&mut self.answer).poll(context) {
             return Poll::Ready(Some(answer));
         }
-        let mut state = self.watchdog.state();
+        let mut state = self.watchdog.state.lock();
         match self.slot.map(|slot| &mut state.slots[slot]) {
             None => self.slot = Some(state.add(self.deadline, context.waker().clone())),
             Some(Some((_, waker))) => waker.clone_from(context.waker()),
@@ -150,7 +146,7 @@ impl<T> Future for Waiting<'_, T> {
 impl<T> Drop for Waiting<'_, T> {
     fn drop(&mut self) {
         if let Some(slot) = self.slot {
-            let mut state = self.watchdog.state();
+            let mut state = self.watchdog.state.lock();
             state.slots[slot] = None;
             state.free.push(slot);
         }

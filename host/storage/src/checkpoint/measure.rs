@@ -49,7 +49,7 @@ impl CheckpointStore {
     /// Records the size of a file that was just checked, or `is_written`. A check reads only the
     /// pages in use, whereas a write in several commits also leaves some that are free.
     pub(super) fn measure_new_file(&self, is_written: bool) {
-        let sums = self.current().database.as_ref().map(|it| it.sums());
+        let sums = self.current.lock().database.as_ref().map(|it| it.sums());
         let Some(sums) = sums else { return };
         self.measure_file();
         let measured = &mut *self.measured.lock();
@@ -65,7 +65,7 @@ impl CheckpointStore {
     /// Records the growth of a write that has met a full disk. The last figure stays if the file
     /// cannot be read now.
     pub(super) fn measure_unwritten(&self, [(_, machine), (_, host)]: &SortedChanges<'_>) {
-        let Some(database) = self.current().database.clone() else { return };
+        let Some(database) = self.current.lock().database.clone() else { return };
         if let Ok(bytes) = growth_of(&database, [(MACHINE, machine), (HOST, host)]) {
             self.measured.lock().unwritten_bytes = bytes;
         }

@@ -98,7 +98,7 @@ impl CheckpointStore {
     /// Like [`pin`](Self::pin), for a writer. It does not count as a pin, and is never revoked.
     pub(super) fn read_newest(&self) -> Result<Option<Pin>, CheckpointError> {
         self.first_error.check()?;
-        let current = self.current();
+        let current = self.current.lock();
         let Some(latest) = current.latest.clone() else { return Ok(None) };
         let database = Arc::clone(current.database.as_ref().expect("a checkpoint has a file"));
         // The lock keeps `database` and `latest` together while a concurrent write commits.

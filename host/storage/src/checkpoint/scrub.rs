@@ -61,7 +61,7 @@ impl CheckpointStore {
     }
 
     pub(crate) fn file_id(&self) -> FileId {
-        FileId(self.current().database.as_ref().map(Arc::downgrade).unwrap_or_default())
+        FileId(self.current.lock().database.as_ref().map(Arc::downgrade).unwrap_or_default())
     }
 
     pub(crate) fn has_file(&self, file: &FileId) -> bool {
@@ -79,7 +79,7 @@ impl CheckpointStore {
         if writer.is_none() {
             return Err(CheckpointError::Pinned);
         }
-        if self.current().database.is_none() {
+        if self.current.lock().database.is_none() {
             return Ok(None);
         }
         let (disk, path) = (&*self.disk, &self.paths.file);
@@ -97,7 +97,7 @@ impl CheckpointStore {
             &PageSums::default(),
         )?;
         let database = stored.database.expect("the file is open");
-        if stored.latest != self.current().latest {
+        if stored.latest != self.current.lock().latest {
             let what = "it does not hold the last checkpoint".into();
             return Err(CheckpointError::Damaged { path: path.clone(), what });
         }

@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::memory_disk::{name_in, not_found};
 use super::{Disk, DiskFile, OpenMode, SECTOR_BYTES, TOO_MANY_FILES};
@@ -180,13 +180,9 @@ impl SimDisk {
         Self { sim: Arc::new(Mutex::new(sim)) }
     }
 
-    fn sim(&self) -> MutexGuard<'_, Sim> {
-        self.sim.lock()
-    }
-
     /// Returns the number of mutating operations attempted.
     pub fn ops(&self) -> u64 {
-        self.sim().ops
+        self.sim.lock().ops
     }
 
     /// Schedules a power cut at operation `op`, counted from 0 since the disk was created.
@@ -194,7 +190,7 @@ impl SimDisk {
     /// That operation and all later ones fail until [`reboot`](Self::reboot). Part of an
     /// interrupted write may survive.
     pub fn cut_at(&self, op: u64) {
-        self.sim().cut_at = Some(op);
+        self.sim.lock().cut_at = Some(op);
     }
 
     /// Cuts the power of a running disk and restores it. Equivalent to [`reboot`](Self::reboot).
@@ -204,12 +200,12 @@ impl SimDisk {
 
     /// Restarts the disk with the data that survives a power cut. Invalidates handles and locks.
     pub fn reboot(&self, keep: Keep) {
-        self.sim().reboot(keep);
+        self.sim.lock().reboot(keep);
     }
 
     /// Returns an independent copy of this disk as it would be after a power cut.
     pub fn fork(&self, keep: Keep) -> Self {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         let mut fork = Sim {
             rng: fastrand::Rng::with_seed(sim.rng.u64(..)),
             files: sim.files.clone(),
@@ -242,49 +238,49 @@ impl SimDisk {
     /// Injects a fault into operation `op`, counted as for [`cut_at`](Self::cut_at). If `op` has
     /// already passed, the next operation fails.
     pub fn fail_at(&self, op: u64, fault: Fault) {
-        self.sim().faults.insert(op, fault);
+        self.sim.lock().faults.insert(op, fault);
     }
 
     /// Bounds the sum of the lengths of all files; `None` lifts the bound.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.sim().capacity = bytes;
+        self.sim.lock().capacity = bytes;
     }
 
     /// Gives the disk a fixed size. Unlike a [capacity](Self::set_capacity), this works like a file
     /// system: the disk reports its free space, holes take none, and a removed file keeps its
     /// blocks until it is closed.
     pub fn set_volume(&self, bytes: u64) {
-        self.sim().volume = Some(bytes);
+        self.sim.lock().volume = Some(bytes);
     }
 
     /// Sets how long each flush of the log takes for a node in paused time, also the running one.
     pub fn set_flush_time(&self, time: Duration) {
-        self.sim().flush_time = Some(time);
+        self.sim.lock().flush_time = Some(time);
     }
 
     /// Like [`set_flush_time`](Self::set_flush_time), for each checkpoint. `None` takes no time.
     pub fn set_checkpoint_time(&self, time: Option<Duration>) {
-        self.sim().checkpoint_time = time;
+        self.sim.lock().checkpoint_time = time;
     }
 
     /// Returns how many writes have failed for lack of space.
     pub fn times_full(&self) -> u64 {
-        self.sim().times_full
+        self.sim.lock().times_full
     }
 
     /// Makes every change fail, as on a read-only file system.
     pub fn set_read_only(&self, read_only: bool) {
-        self.sim().read_only = read_only;
+        self.sim.lock().read_only = read_only;
     }
 
     /// Makes every `open` fail, as in a process at its open file limit.
     pub fn set_out_of_files(&self, out_of_files: bool) {
-        self.sim().out_of_files = out_of_files;
+        self.sim.lock().out_of_files = out_of_files;
     }
 
     /// Returns the total size of all files, excluding unlinked ones.
     pub fn used(&self) -> u64 {
-        self.sim().used()
+        self.sim.lock().used()
     }
 
     /// Flips the bits of `mask` in one byte, in the current and in the stable image.
@@ -317,7 +313,7 @@ impl SimDisk {
     }
 
     fn damage(&self, path: &str, range: Range<u64>, act: impl Fn(&mut u8)) {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         let id = *sim.names.get(path).unwrap_or_else(|| panic!("no file {path}"));
         let file = sim.files.get_mut(&id).expect("a name has a file");
         let range = range.start as usize..range.end as usize;
@@ -328,12 +324,12 @@ impl SimDisk {
 
     /// Makes reads fail if they overlap `range`.
     pub fn fail_reads(&self, path: &str, range: Range<u64>) {
-        self.sim().bad_ranges.push((path.to_owned(), range));
+        self.sim.lock().bad_ranges.push((path.to_owned(), range));
     }
 
     /// Makes these reads fail as a lost sector does, in any file. The next read has the number 0.
     pub fn interrupt_reads(&self, reads: Range<u64>) {
-        self.sim().outage = reads;
+        self.sim.lock().outage = reads;
     }
 
     /// Makes the sector at `offset` unreadable until it is written. Unlike
@@ -343,14 +339,14 @@ impl SimDisk {
     ///
     /// If there is no such file.
     pub fn lose_sector(&self, path: &str, offset: u64) {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         let id = *sim.names.get(path).unwrap_or_else(|| panic!("no file {path}"));
         sim.file(id).bad.insert(offset as usize / SECTOR_BYTES);
     }
 
     /// How many bytes of a file a power cut could lose, in whole sectors.
     pub fn unsynced_bytes(&self, path: &str) -> u64 {
-        let sim = self.sim();
+        let sim = self.sim.lock();
         sim.names
             .get(path)
             .and_then(|id| sim.files.get(id))
@@ -359,7 +355,7 @@ impl SimDisk {
 
     /// Every file of the disk with its current bytes, for golden files and comparisons.
     pub fn files(&self) -> BTreeMap<String, Vec<u8>> {
-        let sim = self.sim();
+        let sim = self.sim.lock();
         sim.names.iter().map(|(path, id)| (path.clone(), sim.files[id].current.clone())).collect()
     }
 }
@@ -573,20 +569,20 @@ fn apply(change: &NameChange, names: &mut BTreeMap<String, u64>, dirs: &mut BTre
 impl Disk for SimDisk {
     /// With a capacity, the disk fills up without a warning.
     fn free_bytes(&self) -> Option<u64> {
-        let sim = self.sim();
+        let sim = self.sim.lock();
         sim.free().or_else(|| sim.capacity.is_none().then_some(u64::MAX))
     }
 
     fn simulated_flush_time(&self) -> Option<Duration> {
-        self.sim().flush_time
+        self.sim.lock().flush_time
     }
 
     fn simulated_checkpoint_time(&self) -> Option<Duration> {
-        self.sim().checkpoint_time
+        self.sim.lock().checkpoint_time
     }
 
     fn create_dir_all(&self, dir: &str) -> io::Result<()> {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         if let Some(fault) = sim.count()? {
             return Err(fault.error());
         }
@@ -600,7 +596,7 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let sim = self.sim();
+        let sim = self.sim.lock();
         sim.alive(sim.incarnation)?;
         if !dir.is_empty() && !sim.dirs.contains(dir) {
             return Err(not_found(dir));
@@ -611,7 +607,7 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         sim.alive(sim.incarnation)?;
         if sim.out_of_files {
             return Err(io::Error::from_raw_os_error(TOO_MANY_FILES));
@@ -652,7 +648,7 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         if let Some(fault) = sim.count()? {
             return Err(fault.error());
         }
@@ -663,7 +659,7 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         if let Some(fault) = sim.count()? {
             return Err(fault.error());
         }
@@ -674,7 +670,7 @@ impl Disk for SimDisk {
 
     /// Removes a directory at once, unless a power cut could bring any of its contents back.
     fn remove_dir(&self, dir: &str) -> io::Result<()> {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         sim.answer()?;
         let paths = sim.stable_names.keys().chain(&sim.dirs).map(String::as_str);
         if !paths.chain(sim.changes.iter().map(NameChange::path)).any(|it| dir_of(it) == dir) {
@@ -685,7 +681,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         let fault = sim.count()?;
         sim.answer()?;
         if let Some(fault) = fault {
@@ -710,7 +706,7 @@ impl Disk for SimDisk {
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn Debug + Send + Sync>> {
         drop(self.open(path, OpenMode::Create)?);
-        let mut sim = self.sim();
+        let mut sim = self.sim.lock();
         if !sim.locks.insert(path.to_owned()) {
             return Err(io::Error::new(io::ErrorKind::WouldBlock, "the lock is already held"));
         }
@@ -741,7 +737,7 @@ struct SimLock {
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        let mut sim = self.disk.sim();
+        let mut sim = self.disk.sim.lock();
         if sim.incarnation == self.incarnation {
             sim.locks.remove(&self.path);
         }
@@ -765,7 +761,7 @@ impl SimHandle {
 
 impl Drop for SimHandle {
     fn drop(&mut self) {
-        let mut sim = self.disk.sim();
+        let mut sim = self.disk.sim.lock();
         if sim.incarnation == self.incarnation {
             sim.file(self.id).handles -= 1;
         }
@@ -774,7 +770,7 @@ impl Drop for SimHandle {
 
 impl DiskFile for SimHandle {
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        let mut sim = self.disk.sim();
+        let mut sim = self.disk.sim.lock();
         sim.alive(self.incarnation)?;
         let end = offset + bytes.len() as u64;
         let bad = |(path, range): &(String, Range<u64>)| {
@@ -799,7 +795,7 @@ impl DiskFile for SimHandle {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.writable()?;
-        let mut sim = self.disk.sim();
+        let mut sim = self.disk.sim.lock();
         sim.alive(self.incarnation)?;
         let fault = sim.count()?;
         let end = offset + bytes.len() as u64;
@@ -815,7 +811,7 @@ impl DiskFile for SimHandle {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut sim = self.disk.sim();
+        let mut sim = self.disk.sim.lock();
         sim.alive(self.incarnation)?;
         // A read-only handle has nothing to sync, so this succeeds even on a read-only disk.
         if !self.writes {
@@ -834,20 +830,20 @@ impl DiskFile for SimHandle {
     }
 
     fn len(&self) -> io::Result<u64> {
-        let mut sim = self.disk.sim();
+        let mut sim = self.disk.sim.lock();
         sim.alive(self.incarnation)?;
         Ok(sim.file(self.id).current.len() as u64)
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
-        let mut sim = self.disk.sim();
+        let mut sim = self.disk.sim.lock();
         sim.alive(self.incarnation)?;
         Ok(sim.file(self.id).allocated())
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.writable()?;
-        let mut sim = self.disk.sim();
+        let mut sim = self.disk.sim.lock();
         sim.alive(self.incarnation)?;
         if let Some(fault) = sim.count()? {
             return Err(fault.error());

@@ -11,7 +11,7 @@
 use std::io;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::paths::{spare_name, temporary_name};
 use super::shared::Shared;
@@ -137,34 +137,30 @@ impl Spares {
         }
     }
 
-    fn list(&self) -> MutexGuard<'_, List> {
-        self.list.lock()
-    }
-
     /// How many are ready, and whether the log is full.
     pub(super) fn ready(&self) -> (usize, bool) {
-        let list = self.list();
+        let list = self.list.lock();
         (list.ready.len(), list.is_full())
     }
 
     /// Whether a wanted spare cannot be made.
     pub(super) fn is_short(&self) -> bool {
-        self.list().is_short
+        self.list.lock().is_short
     }
 
     /// Whether the present or last shortage is one of descriptors.
     pub(super) fn lacks_descriptors(&self) -> bool {
-        self.list().cause == Shortage::Descriptors
+        self.list.lock().cause == Shortage::Descriptors
     }
 
     /// Whether fewer are ready than there should be.
     pub(super) fn wants_more(&self) -> bool {
-        self.list().wants_more()
+        self.list.lock().wants_more()
     }
 
     pub(super) fn usage(&self) -> LogUsage {
         let segments = self.shared.state().files.len() as u64;
-        let list = self.list();
+        let list = self.list.lock();
         LogUsage {
             bytes: list.files * self.segment_bytes + list.filled,
             segments,
@@ -174,24 +170,24 @@ impl Spares {
     }
 
     pub(super) fn limit(&self) -> LogLimit {
-        self.list().limit
+        self.list.lock().limit
     }
 
     pub(super) fn set_limit(&self, limit: LogLimit) {
-        let mut list = self.list();
+        let mut list = self.list.lock();
         list.limit = limit;
         list.is_short &= list.wants_more();
     }
 
     /// Sets whether a log without a spare may exceed its limit, for a record that frees segments.
     pub(super) fn lend(&self, is_needed: bool) {
-        let mut list = self.list();
+        let mut list = self.list.lock();
         list.is_lent = is_needed && list.ready.is_empty();
     }
 
     /// Records that `count` files no longer belong to the log.
     pub(super) fn forget(&self, count: usize) {
-        self.list().files -= count as u64;
+        self.list.lock().files -= count as u64;
     }
 
     /// Takes a spare, and creates one if none is ready.
@@ -200,7 +196,7 @@ impl Spares {
     pub(super) fn take(&self) -> Result<Spare, LogError> {
         loop {
             {
-                let mut list = self.list();
+                let mut list = self.list.lock();
                 if let Some(spare) = list.ready.pop() {
                     list.fewest = list.fewest.min(list.ready.len());
                     drop(list);
@@ -238,7 +234,7 @@ impl Spares {
 
     /// Fills one slice of a spare. Returns whether more work remains.
     pub(super) fn prepare(&self) -> Result<bool, LogError> {
-        let wanted = self.list().wanted();
+        let wanted = self.list.lock().wanted();
         Ok(self.fill(self.fill_bytes, wanted)? && self.wants_more())
     }
 
@@ -246,7 +242,7 @@ impl Spares {
     fn fill(&self, bytes: usize, wanted: usize) -> Result<bool, LogError> {
         let mut preparing = self.preparing.lock();
         // Another thread may just have made one.
-        let mut list = self.list();
+        let mut list = self.list.lock();
         if list.ready.len() >= wanted {
             return Ok(true);
         }
@@ -262,7 +258,7 @@ impl Spares {
             Err((_, error)) if is_exhausted(&error) => {
                 let cause =
                     if lacks_descriptors(&error) { Shortage::Descriptors } else { Shortage::Space };
-                let mut list = self.list();
+                let mut list = self.list.lock();
                 if list.wants_more() {
                     list.run_short(cause);
                 }
@@ -278,7 +274,7 @@ impl Spares {
     fn remove_unfinished(&self, slot: &mut Option<Preparing>) -> Result<(), LogError> {
         let Some(Preparing { name, file, .. }) = slot.take() else { return Ok(()) };
         drop(file);
-        self.remove(&name).map(|()| self.list().filled = 0)
+        self.remove(&name).map(|()| self.list.lock().filled = 0)
     }
 
     fn fault(&self, what: &str, error: &io::Error) -> LogError {
@@ -306,7 +302,7 @@ impl Spares {
             let now = (until - preparing.filled).min(ZEROS.len() as u64);
             preparing.file.write_at(preparing.filled, &ZEROS[..now as usize]).map_err(failed)?;
             preparing.filled += now;
-            self.list().filled = preparing.filled;
+            self.list.lock().filled = preparing.filled;
         }
         // Each slice is synced, so that the last sync does not keep the disk busy for long.
         preparing.file.sync().map_err(failed)?;
@@ -316,7 +312,7 @@ impl Spares {
             self.disk.rename(&preparing.name, &name).map_err(failed)?;
             preparing.name.clone_from(&name);
             self.disk.sync_dir(LOG_DIR).map_err(failed)?;
-            let mut list = self.list();
+            let mut list = self.list.lock();
             (list.files, list.filled) = (list.files + 1, 0);
             list.add(Spare { name, file: Arc::clone(&preparing.file) });
             *slot = None;
@@ -325,7 +321,7 @@ impl Spares {
     }
 
     fn next_number(&self) -> u64 {
-        let mut list = self.list();
+        let mut list = self.list.lock();
         list.next += 1;
         list.next - 1
     }
@@ -333,7 +329,7 @@ impl Spares {
     /// Keeps a released segment as a spare if there is a use for it, or removes it.
     pub(super) fn recycle(&self, old: Spare) -> Result<(), LogError> {
         let has_use = {
-            let mut list = self.list();
+            let mut list = self.list.lock();
             list.limit.files_max -= std::mem::take(&mut list.limit.lent_files);
             self.may_keep(&list, list.ready.len() + 1)
         };
@@ -345,7 +341,7 @@ impl Spares {
             .rename(&old.name, &name)
             .and_then(|()| self.disk.sync_dir(LOG_DIR))
             .map_err(|error| self.fault("recycle a segment", &error))?;
-        self.list().add(Spare { name, ..old });
+        self.list.lock().add(Spare { name, ..old });
         Ok(())
     }
 
@@ -358,7 +354,7 @@ impl Spares {
     /// Removes one spare that the limit no longer allows. Returns whether there was one.
     pub(super) fn remove_excess(&self) -> Result<bool, LogError> {
         let excess = {
-            let mut list = self.list();
+            let mut list = self.list.lock();
             let ready = list.ready.len();
             let is_needed = list.limit.needs_a_spare && list.files > list.limit.files_max;
             let least = if is_needed { 1 } else { list.wanted() };
@@ -379,7 +375,7 @@ impl Spares {
             self.remove_unfinished(&mut preparing)?;
         }
         let unused: Vec<_> = {
-            let mut list = self.list();
+            let mut list = self.list.lock();
             let idle = list.fewest;
             let surplus = idle.saturating_sub(list.wanted());
             let unused = list.ready.drain(..surplus).collect();
@@ -451,9 +447,13 @@ mod tests {
         assert_eq!([10, 10, 4, 0].map(|segments| after(&mut log, segments)), [13, 13, 7, 3]);
 
         fill_and_trim(&mut log, 10);
-        let before = log.spares.list().next;
+        let before = log.spares.list.lock().next;
         fill_and_trim(&mut log, 10);
-        assert_eq!(log.spares.list().next - before, 10, "ten are renamed, and none is created");
+        assert_eq!(
+            log.spares.list.lock().next - before,
+            10,
+            "ten are renamed, and none is created"
+        );
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The shortest time between two warnings that all slots are in use.
@@ -95,7 +95,7 @@ impl Slots {
 
     /// Returns a slot for a new connection.
     pub(crate) fn admit(self: &Arc<Self>) -> Slot {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.anonymous.len() >= self.max.min(self.total_max - table.authenticated.len())
             && let Some((_, oldest)) = table.anonymous.pop_first()
         {
@@ -109,13 +109,9 @@ impl Slots {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        let table = self.table();
+        let table = self.table.lock();
         let (authenticated, anonymous) = (table.authenticated.len(), table.anonymous.len());
         Usage { max: self.max, authenticated, anonymous, ..table.totals }
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
     }
 }
 
@@ -173,7 +169,7 @@ impl Slot {
         entitlement: Entitlement,
         activity: Activity,
     ) -> bool {
-        let mut table = self.slots.table();
+        let mut table = self.slots.table.lock();
         let is_full = table.authenticated.len() >= self.slots.max;
         if let Some(held) = table.authenticated.get_mut(&self.id) {
             if *held.principal == *principal {
@@ -200,7 +196,7 @@ impl Slot {
 
     /// Records that the connection waits for its next request.
     pub(crate) fn finish(&self) {
-        if let Some(held) = self.slots.table().authenticated.get_mut(&self.id) {
+        if let Some(held) = self.slots.table.lock().authenticated.get_mut(&self.id) {
             held.activity = Activity::Idle;
         }
     }
@@ -218,7 +214,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut table = self.slots.table();
+        let mut table = self.slots.table.lock();
         table.anonymous.remove(&self.id);
         table.remove(self.id);
     }

@@ -1,7 +1,7 @@
 //! A subscriber that records the frames it receives, and stalls or fails on demand.
 
 use async_trait::async_trait;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_replicator::{
     Accepted, Bytes, Cursor, FrameId, FrameRole, Handler, HandlerError, Position,
 };
@@ -35,7 +35,7 @@ impl Collector {
     /// Creates a collector that fails the call which would bring its total to `count` mutations.
     pub(super) fn failing_at(count: usize) -> Self {
         let collector = Self::default();
-        collector.state().fail_at = Some(count);
+        collector.state.lock().fail_at = Some(count);
         collector
     }
 
@@ -44,19 +44,24 @@ impl Collector {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.state().got.len()
+        self.state.lock().got.len()
     }
 
     pub(super) fn cursor(&self) -> Option<Cursor> {
-        self.state().cursor.clone()
+        self.state.lock().cursor.clone()
     }
 
     pub(super) fn calls(&self) -> u64 {
-        self.state().calls
+        self.state.lock().calls
     }
 
     pub(super) fn positions(&self) -> Vec<(Position, FrameId)> {
-        self.state().got.iter().map(|accepted| (accepted.position, accepted.frame.id)).collect()
+        self.state
+            .lock()
+            .got
+            .iter()
+            .map(|accepted| (accepted.position, accepted.frame.id))
+            .collect()
     }
 
     /// Waits for `count` mutations, checks them, and returns their positions and ids.
@@ -68,7 +73,7 @@ impl Collector {
     }
 
     fn check(&self, case: &str) {
-        let state = self.state();
+        let state = self.state.lock();
         if let Some(clause) = state.broken {
             panic!("{case}: {clause}");
         }
@@ -91,7 +96,7 @@ impl Collector {
         let _running = Running::begin(self);
         // The collector owns the sender, so waiting cannot fail.
         let _ = self.stalled.subscribe().wait_for(|stalled| !stalled).await;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if batch.iter().any(|accepted| accepted.position.group != batch[0].position.group) {
             state.broken = Some("a handler's batch holds frames of one group");
         }
@@ -107,10 +112,6 @@ impl Collector {
         state.got.extend(mutations);
         Ok(())
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
 }
 
 #[async_trait]
@@ -122,12 +123,12 @@ impl Handler for Collector {
         cursor: &Cursor,
     ) -> Result<(), HandlerError> {
         if batch.iter().any(|accepted| !cursor.covers(accepted.position)) {
-            self.state().broken = Some("a handler's cursor follows its batch");
+            self.state.lock().broken = Some("a handler's cursor follows its batch");
         }
         if !batch.is_empty() {
             self.collect(batch).await?;
         }
-        self.state().cursor = Some(cursor.clone());
+        self.state.lock().cursor = Some(cursor.clone());
         Ok(())
     }
 }
@@ -137,7 +138,7 @@ struct Running<'a>(&'a Collector);
 
 impl<'a> Running<'a> {
     fn begin(collector: &'a Collector) -> Self {
-        let mut state = collector.state();
+        let mut state = collector.state.lock();
         state.calls += 1;
         if std::mem::replace(&mut state.running, true) {
             state.broken = Some("handler calls never overlap");
@@ -148,6 +149,6 @@ impl<'a> Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.0.state().running = false;
+        self.0.state.lock().running = false;
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_replicator::{BulkOffer, BulkSink, Channel, Inbound, NodeId, PeerState};
 use tokio::sync::watch;
 
@@ -37,29 +37,29 @@ struct State {
 
 impl Recorder {
     pub(super) fn messages(&self, from: NodeId, channel: Channel) -> Vec<Bytes> {
-        self.state().messages.get(&(from, channel)).cloned().unwrap_or_default()
+        self.state.lock().messages.get(&(from, channel)).cloned().unwrap_or_default()
     }
 
     pub(super) fn count(&self, from: NodeId, channel: Channel) -> usize {
-        self.state().messages.get(&(from, channel)).map_or(0, Vec::len)
+        self.state.lock().messages.get(&(from, channel)).map_or(0, Vec::len)
     }
 
     /// Returns all nodes from which a message has arrived.
     pub(super) fn senders(&self) -> BTreeSet<NodeId> {
-        self.state().messages.keys().map(|(from, _)| *from).collect()
+        self.state.lock().messages.keys().map(|(from, _)| *from).collect()
     }
 
     pub(super) fn calls(&self) -> u64 {
-        self.state().calls
+        self.state.lock().calls
     }
 
     pub(super) fn overlapped(&self) -> bool {
-        self.state().overlapped
+        self.state.lock().overlapped
     }
 
     /// Returns the states announced for `peer`, in order.
     pub(super) fn announced(&self, peer: NodeId) -> Vec<PeerState> {
-        let state = self.state();
+        let state = self.state.lock();
         state.peers.iter().filter(|(id, _)| *id == peer).map(|(_, peer)| peer.clone()).collect()
     }
 
@@ -81,10 +81,6 @@ impl Recorder {
         let mut on_bulk = self.on_bulk.lock();
         *on_bulk = Some(Arc::new(Box::new(decide)));
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
 }
 
 impl fmt::Debug for Recorder {
@@ -100,11 +96,11 @@ impl Inbound for Recorder {
         // The recorder owns the sender, so waiting cannot fail.
         let _ =
             self.stalled.subscribe().wait_for(|stalled| !stalled.contains(&(from, channel))).await;
-        self.state().messages.entry((from, channel)).or_default().push(message);
+        self.state.lock().messages.entry((from, channel)).or_default().push(message);
     }
 
     fn peer(&self, peer: NodeId, state: PeerState) {
-        self.state().peers.push((peer, state));
+        self.state.lock().peers.push((peer, state));
     }
 
     fn bulk(&self, from: NodeId, offer: BulkOffer) -> Result<Box<dyn BulkSink>, String> {
@@ -118,7 +114,7 @@ struct Running<'a>(&'a Recorder, (NodeId, Channel));
 
 impl<'a> Running<'a> {
     fn begin(recorder: &'a Recorder, key: (NodeId, Channel)) -> Self {
-        let mut state = recorder.state();
+        let mut state = recorder.state.lock();
         state.calls += 1;
         if !state.running.insert(key) {
             state.overlapped = true;
@@ -129,6 +125,6 @@ impl<'a> Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.0.state().running.remove(&self.1);
+        self.0.state.lock().running.remove(&self.1);
     }
 }

@@ -202,7 +202,8 @@ fn corrupt_pair_never_reaches_a_new_file() {
         for (key, value) in [Some((9, 200)), None].map(|value| change(key, value)) {
             let disk = filled();
             let store = open(&disk);
-            let transaction = begin_durable(store.current().database.as_ref().unwrap()).unwrap();
+            let transaction =
+                begin_durable(store.current.lock().database.as_ref().unwrap()).unwrap();
             let mut table = transaction.open_table(MACHINE).unwrap();
             let is_changed = match &value {
                 Some(value) => table.insert(&key[..], &value[..]).is_ok(),

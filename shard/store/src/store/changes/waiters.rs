@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_replicator::{ReadError, Resource, ShardKey};
 
 use crate::limits::WAITERS_MAX;
@@ -47,10 +47,6 @@ struct Slot {
 }
 
 impl Waiters {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
-    }
-
     /// Registers a waiter for the keys of `table` that start with `prefix`.
     pub(crate) fn register<'a>(
         &'a self,
@@ -59,7 +55,7 @@ impl Waiters {
         prefix: &[u8],
     ) -> Result<Waiter<'a>, ReadError> {
         let prefix = [&[table], prefix].concat();
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.slots.len() == WAITERS_MAX {
             let limit = WAITERS_MAX as u64;
             return Err(ReadError::Overloaded { resource: Resource::Subscriptions, limit });
@@ -87,13 +83,13 @@ impl Waiters {
         woken: &mut Vec<Waker>,
     ) {
         if self.count.load(Ordering::Relaxed) > 0 {
-            self.table().notify(shard, view, from, unwatched, woken);
+            self.table.lock().notify(shard, view, from, unwatched, woken);
         }
     }
 
     /// Marks all waiters of a shard as if their keys had changed at `revision`.
     pub(crate) fn notify_all(&self, shard: &ShardKey, revision: u64, woken: &mut Vec<Waker>) {
-        let table = &mut *self.table();
+        let table = &mut *self.table.lock();
         for id in table.namespaces.remove(shard).into_iter().flatten().flat_map(|(_, ids)| ids) {
             let slot = table.slots.get_mut(&id).expect("a waiter has a slot until it ends");
             slot.changed_at = Some(revision);
@@ -103,7 +99,7 @@ impl Waiters {
 
     /// Wakes all present and future waiters, because these shards receive no more writes.
     pub(crate) fn close(&self) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.is_closed = true;
         let woken = table.slots.iter_mut().filter_map(|(id, slot)| Some((*id, slot.waker.take()?)));
         // In a fixed order, so that a seed repeats a test with a crash.
@@ -113,7 +109,7 @@ impl Waiters {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.table().is_closed
+        self.table.lock().is_closed
     }
 }
 
@@ -191,7 +187,7 @@ impl Waiter<'_> {
     }
 
     fn poll(&self, context: &Context<'_>) -> Poll<()> {
-        let table = &mut *self.waiters.table();
+        let table = &mut *self.waiters.table.lock();
         let slot = table.slots.get_mut(&self.id).expect("a waiter has a slot until it ends");
         if table.is_closed || slot.changed_at.is_some() {
             return Poll::Ready(());
@@ -202,13 +198,13 @@ impl Waiter<'_> {
 
     /// Returns the first revision since the registration that may have changed one of the keys.
     pub(crate) fn changed_at(&self) -> Option<u64> {
-        self.waiters.table().slots[&self.id].changed_at
+        self.waiters.table.lock().slots[&self.id].changed_at
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut table = self.waiters.table();
+        let mut table = self.waiters.table.lock();
         let slot = table.slots.remove(&self.id);
         self.waiters.count.store(table.slots.len(), Ordering::Relaxed);
         if let Some(prefixes) = table.namespaces.get_mut(self.shard)
@@ -254,7 +250,7 @@ mod tests {
         let all: Vec<_> = (0..WAITERS_MAX).map(|number| register(number).unwrap()).collect();
         assert!(matches!(register(0), Err(ReadError::Overloaded { .. })));
         drop(all);
-        let table = waiters.table();
+        let table = waiters.table.lock();
         assert!(table.namespaces.is_empty() && table.slots.is_empty());
         assert_eq!(waiters.count.load(Ordering::Relaxed), 0);
     }

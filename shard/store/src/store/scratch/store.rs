@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::store::scratch::file::ColdFile;
 use crate::store::scratch::space::Space;
@@ -28,15 +28,15 @@ impl Store {
     }
 
     pub(crate) fn status(&self) -> ColdStatus {
-        self.usage().status
+        self.usage.lock().status
     }
 
     pub(crate) fn write(self: &Arc<Self>, bytes: &[u8]) -> io::Result<Record> {
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         let checksum = crc32fast::hash(bytes);
-        let offset = self.usage().space.allocate(length.into());
+        let offset = self.usage.lock().space.allocate(length.into());
         let written = self.file.write_at(offset, bytes);
-        let Usage { space, status } = &mut *self.usage();
+        let Usage { space, status } = &mut *self.usage.lock();
         if let Err(error) = written {
             space.free(offset, length.into());
             status.failed_writes += 1;
@@ -45,10 +45,6 @@ impl Store {
         status.namespaces += 1;
         status.file_bytes = status.file_bytes.max(offset + u64::from(length));
         Ok(Record { store: Arc::clone(self), offset, length, checksum })
-    }
-
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock()
     }
 }
 
@@ -76,14 +72,14 @@ impl Record {
         if crc32fast::hash(&bytes) != self.checksum {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "its checksum does not match"));
         }
-        self.store.usage().status.loads += 1;
+        self.store.usage.lock().status.loads += 1;
         Ok(bytes)
     }
 }
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let mut usage = self.store.usage();
+        let mut usage = self.store.usage.lock();
         usage.space.free(self.offset, self.length.into());
         usage.status.namespaces -= 1;
     }

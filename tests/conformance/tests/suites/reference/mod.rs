@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_core::Stream;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_conformance::{Cluster, MachineMaker, ReplicatorFactory};
 use quorate_replicator::limits::{
     FRAME_BYTES_MAX, PROPOSE_MANY_MAX, REPLY_KEPT_BYTES_MAX, SESSION_UNSETTLED_MAX,
@@ -109,7 +109,7 @@ impl Cluster for ReferenceCluster {
     async fn stall(&self, node: usize, stalled: bool) -> bool {
         if !stalled {
             // Decide the frames proposed during the stall, even if their callers have timed out.
-            let parked = std::mem::take(&mut self.shared.core().parked);
+            let parked = std::mem::take(&mut self.shared.core.lock().parked);
             for frame in parked {
                 let _ = self.shared.decide(frame);
             }
@@ -209,13 +209,9 @@ fn apply(
 }
 
 impl Shared {
-    fn core(&self) -> MutexGuard<'_, Core> {
-        self.core.lock()
-    }
-
     /// Decides one frame on all nodes at once.
     fn decide(&self, frame: Frame) -> Result<Decision, ProposeError> {
-        let mut guard = self.core();
+        let mut guard = self.core.lock();
         let core = &mut *guard;
         let FrameId { session, serial } = frame.id;
         let now = u64::try_from(self.start.elapsed().as_millis()).expect("a short test");
@@ -298,7 +294,7 @@ impl Shared {
 
     /// Rebuilds a node's state machine from the log.
     fn replay(&self, node: usize) {
-        let mut guard = self.core();
+        let mut guard = self.core.lock();
         let core = &mut *guard;
         core.machines[node] = self.machine.0();
         for (accepted, log_time) in &core.log {
@@ -406,7 +402,7 @@ impl Backend for Node {
         }
         frames.iter().try_for_each(|frame| self.shared.check(frame))?;
         if self.is_stalled() {
-            self.shared.core().parked.extend(frames.iter().cloned());
+            self.shared.core.lock().parked.extend(frames.iter().cloned());
             let _in_flight = InFlight::begin(&self.in_flight, frames.len() as u64);
             match self.can_decide(within).await {
                 Some(true) => {}
@@ -437,7 +433,7 @@ impl Backend for Node {
         if self.shared.fault == Fault::ForgetsDecisions {
             return Ok(Decision::Undecided);
         }
-        let core = self.shared.core();
+        let core = self.shared.core.lock();
         let kept = core.sessions.get(&id.session).ok_or(ReadError::Forgotten)?;
         if id.serial < kept.settled {
             return Err(ReadError::Forgotten);
@@ -461,7 +457,7 @@ impl Backend for Node {
             return Err(SubscribeError::NoSuchGroup { group, groups: 1 });
         }
         let (next, mut cursor) = {
-            let core = self.shared.core();
+            let core = self.shared.core.lock();
             let asked = from.position(GROUP);
             let reached = core.reached();
             if let Some(asked) = asked.filter(|asked| *asked > reached)
@@ -482,8 +478,9 @@ impl Backend for Node {
             (next, from.clone())
         };
         if from.is_from_now() {
-            cursor =
-                Cursor::after(next.checked_sub(1).map(|i| self.shared.core().log[i].0.position));
+            cursor = Cursor::after(
+                next.checked_sub(1).map(|i| self.shared.core.lock().log[i].0.position),
+            );
         }
         let control = Arc::new(Control {
             cursor: watch::Sender::new(cursor),
@@ -535,7 +532,7 @@ impl Backend for Node {
         if self.shared.fault == Fault::ReadsTheBeginning {
             return Ok(Position::origin(GROUP));
         }
-        Ok(self.shared.core().reached())
+        Ok(self.shared.core.lock().reached())
     }
 
     fn group(&self, _: &ShardKey) -> GroupId {
@@ -546,7 +543,7 @@ impl Backend for Node {
         let id = |node| NodeId::new(node as u64 + 1);
         let health = if *self.closed.borrow() { Health::Closed } else { Health::Ready };
         let mut status = Status::new(id(self.number), "reference", Durability::Memory, health);
-        let core = self.shared.core();
+        let core = self.shared.core.lock();
         let mut group = GroupStatus::new(GROUP, Role::Follower);
         (group.committed, group.applied) = (core.index, core.index);
         group.log_time = core.log_time;
@@ -613,7 +610,7 @@ async fn serve(
         // The sender lives in `shared`, so waiting cannot fail.
         let _ = length.wait_for(|length| *length > next).await;
         let mut batch: Vec<_> = {
-            let core = shared.core();
+            let core = shared.core.lock();
             core.log[next..].iter().take(BATCH).map(|(accepted, _)| accepted.clone()).collect()
         };
         next += batch.len();
