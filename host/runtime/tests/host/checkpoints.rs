@@ -15,8 +15,8 @@ use quorate_storage::SimDisk;
 use tokio::sync::oneshot;
 
 use crate::cluster::Nodes;
-use crate::cluster::{Storage, open_single};
 use crate::counter::{Counter, frame, shard};
+use crate::single::{Storage, open_single};
 
 /// Longer than any test runs.
 const LONG: Duration = Duration::from_secs(600);

@@ -16,8 +16,8 @@ use quorate_replicator::{
 };
 use tokio::sync::Notify;
 
-use crate::cluster::{Storage, open_single};
 use crate::counter::Counter;
+use crate::single::{Storage, open_single};
 use crate::stallable::Stallable;
 
 /// Longer than any test runs.

@@ -12,8 +12,8 @@ use quorate_replicator::{
     RestoreError, SessionId, StateMachine,
 };
 
-use crate::cluster::{Storage, open_single};
 use crate::counter::{Counter, frame, shard};
+use crate::single::{Storage, open_single};
 
 /// Longer than any test runs.
 const LONG: Duration = Duration::from_secs(600);

@@ -11,8 +11,8 @@ use quorate_replicator::{
     Backend, Consistency, Decision, Frame, Health, ProposeError, ReadError, SessionId,
 };
 
-use crate::cluster::{Storage, open_single};
 use crate::counter::{Counter, frame, shard};
+use crate::single::{Storage, open_single};
 use crate::stallable::Stallable;
 
 /// Longer than any test runs.

@@ -12,6 +12,8 @@ mod over_quic;
 mod quorum_cluster;
 #[path = "../support/raft_cluster.rs"]
 mod raft_cluster;
+#[path = "../support/single.rs"]
+mod single;
 #[path = "../support/stallable.rs"]
 mod stallable;
 #[path = "../support/suite.rs"]

@@ -8,9 +8,10 @@ use quorate_driver_local::Local;
 use quorate_replicator::{Backend, Consistency, Durability, Frame, Histogram, NodeId, SessionId};
 use quorate_storage::{Keep, SimDisk};
 
-use crate::cluster::{Storage, host_config, open_single};
+use crate::cluster::host_config;
 use crate::counter::{Counter, frame, shard};
 use crate::raft_cluster::RaftCluster;
+use crate::single::{Storage, open_single};
 
 /// Longer than any test runs.
 const LONG: Duration = Duration::from_secs(600);

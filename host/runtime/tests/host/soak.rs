@@ -14,8 +14,8 @@ use quorate_replicator::{
 use quorate_storage::{Keep, SimDisk};
 use tokio::sync::watch;
 
-use crate::cluster::{Storage, open_single};
 use crate::counter::{Counter, frame, shard};
+use crate::single::{Storage, open_single};
 
 /// The timeout of each step.
 const TIMEOUT: Duration = Duration::from_secs(300);

@@ -11,7 +11,7 @@ use quorate_shard::kv::{PutOptions, ReadOptions};
 use quorate_shard::{Extension, Kv, Refusal, ShardContext, Shards, ShardsBuilder, Table, envelope};
 use quorate_storage::SimDisk;
 
-use crate::cluster::{Storage, open_single};
+use crate::single::{Storage, open_single};
 
 /// Longer than any test runs.
 const LONG: Duration = Duration::from_secs(600);

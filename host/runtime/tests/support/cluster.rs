@@ -6,7 +6,7 @@
 mod turn;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use quorate_replicator::{
     Backend, ClusterId, Driver, Durability, Env, MonotonicClock, NodeId, OpenError, StateMachine,
     Transport,
 };
-use quorate_storage::{Disk, SimDisk};
+use quorate_storage::Disk;
 use quorate_transport_memory::MemoryHub;
 use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
@@ -40,33 +40,6 @@ pub(crate) fn host_config() -> HostConfig {
     config.log.segment_bytes = 8 << 20;
     config.log.block_bytes_max = 4 << 20;
     config
-}
-
-/// Where a single node keeps its data.
-pub(crate) enum Storage<'a> {
-    Memory,
-    Simulated(&'a SimDisk),
-    Directory(&'a Path),
-}
-
-/// Opens a node that has no peers.
-pub(crate) async fn open_single<D: EngineDriver>(
-    driver: D,
-    storage: Storage<'_>,
-    mut config: HostConfig,
-    machine: impl StateMachine,
-) -> Arc<dyn Backend>
-where
-    Hosted<D>: Driver<Config: Default>,
-{
-    let mut env = Env::new(NodeId::new(1), "unused", Arc::new(MonotonicClock::new()), 1);
-    match storage {
-        Storage::Memory => env.durability = Durability::Memory,
-        Storage::Simulated(disk) => config.disk = Some(Arc::new(disk.clone())),
-        Storage::Directory(directory) => env.data_dir = directory.into(),
-    }
-    let table = <Hosted<D> as Driver>::Config::default();
-    Hosted::new(driver, config).open(table, env, Box::new(machine)).await.unwrap()
 }
 
 /// Nodes 1 to n, each with a directory of its own.
