@@ -103,7 +103,7 @@ impl Default for ClientConfig {
             nodes: BTreeMap::new(),
             seeds: Vec::new(),
             connect_within: Duration::from_secs(5),
-            silence: Duration::from_secs(1),
+            silence: Duration::from_millis(500),
             congestion_control: CongestionControl::default(),
         }
     }

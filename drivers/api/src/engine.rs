@@ -67,6 +67,12 @@ pub trait Engine: fmt::Debug + Send {
         let _ = (now, node, out);
     }
 
+    /// Returns whether the engine also wants that hint about a node that is *overdue*: silent for
+    /// 400 ms, and for much longer than it has recently been. The default returns `false`.
+    fn suspects_overdue_peers(&self) -> bool {
+        false
+    }
+
     /// Reports whether messages for `node` that are not urgent wait in the host, because the link
     /// is slower than the node's engines.
     ///

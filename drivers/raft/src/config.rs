@@ -16,9 +16,11 @@ const APPEND_BYTES_MAX: usize = 1 << 20;
 pub struct RaftConfig {
     /// How long a follower waits for the leader before it starts an election, from 20 ms to 60 s.
     ///
-    /// The actual wait is random, between 1 and 1.5 times this value. Nothing is committed for that
-    /// long after a leader falls silent. A value below the pauses of disk, network or scheduler
-    /// causes needless leader changes.
+    /// The actual wait is random, between 1 and 1.5 times this value. A value below the pauses of
+    /// disk, network or scheduler causes needless leader changes.
+    ///
+    /// With at most a second, the followers of a leader that has so far been punctual replace it
+    /// after 400 ms of silence.
     #[serde(with = "humantime_serde")]
     pub election_timeout: Duration,
     /// How often an idle leader sends heartbeats; at most a third of the election timeout.

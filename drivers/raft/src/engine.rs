@@ -429,6 +429,11 @@ impl Engine for RaftEngine {
         self.suspect(node, out);
     }
 
+    /// A longer timeout says that the operator expects longer pauses.
+    fn suspects_overdue_peers(&self) -> bool {
+        self.timing.election_timeout <= UNREACHABLE_AFTER
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.now = now;
         if !self.is_settled {

@@ -184,6 +184,7 @@ impl Rounds {
             self.schedule.wake_at(),
             network,
             self.network.as_ref().and_then(Network::retry_at),
+            self.network.as_ref().and_then(Network::overdue_at),
             flush,
             self.held.wake_at(),
             self.parked.deadline(),

@@ -132,6 +132,19 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
+    /// Queues the same hint about a node that is [overdue](crate::Liveness::take_overdue), if the
+    /// engine wants that.
+    pub fn peer_overdue(&mut self, node: NodeId) {
+        if self.engine.get().suspects_overdue_peers() {
+            self.peer_gone(node);
+        }
+    }
+
+    /// See [`Engine::compares_snapshots`](quorate_driver_api::Engine::compares_snapshots).
+    pub fn compares_snapshots(&self) -> bool {
+        self.engine.get().compares_snapshots()
+    }
+
     /// Notifies the engine if forwarded frames wait for a dead proposer. An idle engine would
     /// otherwise notice only after a timeout.
     fn report_forwards_to(&mut self, dead: NodeId) {

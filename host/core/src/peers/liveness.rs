@@ -2,6 +2,10 @@
 //!
 //! Idle groups send no messages. Each node sends one periodic heartbeat for all its groups, so that
 //! an idle group still detects the failure of its leader.
+//!
+//! A silent peer is first *overdue*, which is only a hint, and then down. The time until it is
+//! overdue grows with the delays that this node has seen, so that a slow link or machine gives no
+//! hints.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,12 +23,52 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// which are not authenticated.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A peer that has always been punctual is overdue after this long without a message.
+const OVERDUE_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
+
+/// That time grows by this many times the longest delay of a heartbeat.
+const DELAY_FACTOR: u32 = 3;
+
+/// The longest delay loses this part of itself with each heartbeat, and so halves in two minutes.
+const DELAY_DECAY: u32 = 1024;
+
+/// For how long a peer must have been alive before its delays count as known.
+const LEARNING_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+struct Peer {
+    heard_at: Now,
+    /// `None` while the peer is considered down.
+    alive_since: Option<Now>,
+    /// The longest recent delay of its heartbeats, or of this node in checking them.
+    delay: Duration,
+    silence: Silence,
+}
+
+/// What the groups have been told since a peer was last heard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Silence {
+    #[default]
+    Unreported,
+    Overdue,
+    /// The transport has hinted that the process has died.
+    Ended,
+}
+
+impl Peer {
+    fn overdue_at(&self) -> Option<Now> {
+        let patience = OVERDUE_AFTER + DELAY_FACTOR * self.delay;
+        let is_known = self.alive_since? + LEARNING_TIME <= self.heard_at;
+        (is_known && self.silence == Silence::Unreported && patience < PEER_TIMEOUT)
+            .then(|| self.heard_at + patience)
+    }
+}
+
 /// Tracks when each peer was last heard from.
 #[derive(Debug)]
 pub struct Liveness {
     heartbeat_at: Now,
-    /// When each node was last heard from, and whether it is considered alive.
-    heard: BTreeMap<NodeId, (Now, bool)>,
+    peers: BTreeMap<NodeId, Peer>,
     /// When the last hint about each node was accepted.
     hinted_at: BTreeMap<NodeId, Now>,
 }
@@ -32,27 +76,52 @@ pub struct Liveness {
 impl Liveness {
     /// Creates a tracker with no known peers.
     pub const fn new(now: Now) -> Self {
-        Self { heartbeat_at: now, heard: BTreeMap::new(), hinted_at: BTreeMap::new() }
+        Self { heartbeat_at: now, peers: BTreeMap::new(), hinted_at: BTreeMap::new() }
     }
 
     /// Records a message from `node`. Returns `true` if the node was not considered alive before.
     pub fn heard(&mut self, node: NodeId, now: Now) -> bool {
-        let (at, alive) = self.heard.entry(node).or_insert((now, false));
-        *at = now;
-        !std::mem::replace(alive, true)
+        let peer = self.peers.entry(node).or_default();
+        let has_returned = peer.alive_since.is_none();
+        // A restart says nothing about the link.
+        if !has_returned && peer.silence != Silence::Ended {
+            peer.delay = peer.delay.max(now.saturating_sub(peer.heard_at + HEARTBEAT_INTERVAL));
+        }
+        (peer.heard_at, peer.silence) = (now, Silence::Unreported);
+        peer.alive_since.get_or_insert(now);
+        has_returned
     }
 
     /// Returns whether `node` is considered alive.
     pub fn is_alive(&self, node: NodeId) -> bool {
-        self.heard.get(&node).is_some_and(|(_, alive)| *alive)
+        self.peers.get(&node).is_some_and(|peer| peer.alive_since.is_some())
     }
 
     /// Returns whether a hint that `node` has died should reach the groups, and counts it if so.
     pub fn admits_hint(&mut self, node: NodeId, now: Now) -> bool {
         let admits = self.is_alive(node)
             && self.hinted_at.get(&node).is_none_or(|at| now >= *at + HINT_INTERVAL);
-        self.hinted_at.extend(admits.then_some((node, now)));
+        if admits {
+            self.hinted_at.insert(node, now);
+            self.peers.entry(node).or_default().silence = Silence::Ended;
+        }
         admits
+    }
+
+    /// Returns when the next peer is overdue, unless it is heard before.
+    pub fn overdue_at(&self) -> Option<Now> {
+        self.peers.values().filter_map(Peer::overdue_at).min()
+    }
+
+    /// Returns a peer that has newly become overdue.
+    pub fn take_overdue(&mut self, now: Now) -> Option<NodeId> {
+        self.peers.iter_mut().find_map(|(node, peer)| {
+            // While this node did not run, a message may have arrived that it has yet to read.
+            peer.delay = peer.delay.max(now.checked_sub(peer.overdue_at()?)?);
+            peer.overdue_at().filter(|at| *at <= now)?;
+            peer.silence = Silence::Overdue;
+            Some(*node)
+        })
     }
 
     /// Returns whether a heartbeat is due, and the nodes that have newly timed out.
@@ -64,10 +133,11 @@ impl Liveness {
         let paused = Some(now - self.heartbeat_at).filter(|late| *late >= HEARTBEAT_INTERVAL);
         self.heartbeat_at = now + HEARTBEAT_INTERVAL;
         let mut gone = Vec::new();
-        for (node, (at, alive)) in &mut self.heard {
-            *at = now.min(*at + paused.unwrap_or_default());
-            if *alive && now >= *at + PEER_TIMEOUT {
-                *alive = false;
+        for (node, peer) in &mut self.peers {
+            peer.heard_at = now.min(peer.heard_at + paused.unwrap_or_default());
+            peer.delay = peer.delay.max(paused.unwrap_or_default()).min(PEER_TIMEOUT);
+            peer.delay -= peer.delay / DELAY_DECAY;
+            if peer.alive_since.take_if(|_| now >= peer.heard_at + PEER_TIMEOUT).is_some() {
                 gone.push(*node);
             }
         }
@@ -95,6 +165,63 @@ mod tests {
             [true, false, true]
         );
         assert!(!liveness.heard(node, ms(1000)));
+    }
+
+    const PEER: NodeId = NodeId::new(2);
+
+    /// Runs a node in steps of a millisecond while its peer is heard after each of `gaps`, and then
+    /// stays silent. Returns the silences after which the peer was overdue.
+    fn overdue_after(gaps: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let (mut liveness, mut now, mut silences) = (Liveness::new(Now::ZERO), 0, Vec::new());
+        for gap in gaps.into_iter().chain([5000]) {
+            liveness.heard(PEER, Now::from_millis(now));
+            for silence in 1..gap {
+                let at = Now::from_millis(now + silence);
+                liveness.tick(at);
+                silences.extend(liveness.take_overdue(at).map(|_| silence));
+            }
+            now += gap;
+        }
+        silences
+    }
+
+    #[test]
+    fn punctual_peer_is_overdue_once_after_two_heartbeats() {
+        assert_eq!(overdue_after([200; 20]), [400]);
+        assert_eq!(overdue_after([1; 3000]), [400]);
+    }
+
+    #[test]
+    fn peer_is_not_overdue_before_its_delays_are_known() {
+        assert_eq!(overdue_after([200; 9]), []);
+    }
+
+    #[test]
+    fn delays_postpone_the_hint_until_they_are_forgotten() {
+        let punctual = |count| std::iter::repeat_n(200, count);
+        let after = |gap, count| overdue_after(punctual(20).chain([gap]).chain(punctual(count)));
+        assert!(matches!(after(300, 1)[..], [690..=705]));
+        assert_eq!(after(700, 100), [400], "only the first long gap gives a hint");
+        assert_eq!(overdue_after([200, 900].repeat(20)), []);
+        assert!(matches!(after(700, 6000)[..], [400, 400..=410]));
+    }
+
+    #[test]
+    fn node_that_wakes_late_gives_its_peer_more_time() {
+        let (mut liveness, ms) = (Liveness::new(Now::ZERO), Duration::from_millis);
+        (0..=4000).step_by(200).for_each(|at| _ = liveness.heard(PEER, ms(at)));
+        assert_eq!(liveness.take_overdue(ms(4500)), None);
+        assert_eq!(liveness.overdue_at(), Some(ms(4700)));
+        assert_eq!(liveness.take_overdue(ms(4701)), Some(PEER));
+    }
+
+    #[test]
+    fn restart_of_a_peer_is_no_delay() {
+        let (mut liveness, ms) = (Liveness::new(Now::ZERO), Duration::from_millis);
+        (0..=4000).step_by(200).for_each(|at| _ = liveness.heard(PEER, ms(at)));
+        assert!(liveness.admits_hint(PEER, ms(4010)));
+        liveness.heard(PEER, ms(4800));
+        assert_eq!(liveness.overdue_at(), Some(ms(5200)));
     }
 
     #[test]

@@ -116,6 +116,16 @@ impl Network {
         self.liveness.admits_hint(node, now)
     }
 
+    /// See [`Liveness::overdue_at`].
+    pub(crate) fn overdue_at(&self) -> Option<Duration> {
+        self.liveness.overdue_at()
+    }
+
+    /// See [`Liveness::take_overdue`].
+    pub(crate) fn take_overdue(&mut self, now: Duration) -> Option<NodeId> {
+        self.liveness.take_overdue(now)
+    }
+
     /// Returns the peers that this node hears.
     pub(crate) fn alive(&self) -> Vec<NodeId> {
         self.peers().filter(|peer| self.liveness.is_alive(*peer)).collect()

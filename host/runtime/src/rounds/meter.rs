@@ -87,6 +87,7 @@ impl Meter {
                 peer.outages += u64::from(!is_alive);
             }
             Report::Gone => peer.hints += 1,
+            Report::Overdue => {}
         }
     }
 

@@ -19,6 +19,8 @@ pub(crate) enum Report {
     Alive(bool),
     /// The transport hints that the peer has died.
     Gone,
+    /// The peer has been silent for much longer than usual, which is a weaker hint.
+    Overdue,
 }
 
 /// The reports that some groups still lack.
@@ -34,7 +36,7 @@ impl PeerReports {
     /// Queues a report for the `idle` groups, in place of an older one of its kind.
     pub(crate) fn add(&mut self, node: NodeId, report: Report, mut idle: Vec<usize>) {
         idle.reverse();
-        self.pending.insert((node, report == Report::Gone), (report, idle));
+        self.pending.insert((node, !matches!(report, Report::Alive(_))), (report, idle));
         self.next_at = Duration::ZERO;
     }
 

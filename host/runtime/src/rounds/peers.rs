@@ -40,6 +40,10 @@ impl Rounds {
             }
             self.gather_leaders(now);
         }
+        while let Some(node) = self.network.as_mut().and_then(|network| network.take_overdue(now)) {
+            tracing::info!(node = %self.node, peer = %node, "the peer is silent for longer than usual");
+            self.report_peer(node, Report::Overdue);
+        }
         for (group, node, report) in self.peer_reports.take(now) {
             self.pass_report(group, node, report);
         }
@@ -73,6 +77,7 @@ impl Rounds {
         match report {
             Report::Alive(alive) => core.input(Input::Peer { node, alive }),
             Report::Gone => core.peer_gone(node),
+            Report::Overdue => core.peer_overdue(node),
         }
     }
 

@@ -221,6 +221,10 @@ impl Engine for Watched {
         self.engine.peer_gone(now, node, out);
     }
 
+    fn suspects_overdue_peers(&self) -> bool {
+        self.engine.suspects_overdue_peers()
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.engine.settle(now, out);
         let observations = Arc::clone(&self.observations);

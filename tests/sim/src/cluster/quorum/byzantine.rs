@@ -444,6 +444,10 @@ impl Engine for ByzantineEngine {
         self.engine.peer_gone(now, node, out);
     }
 
+    fn suspects_overdue_peers(&self) -> bool {
+        self.engine.suspects_overdue_peers()
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.engine.settle(now, out);
         for delivery in &out.deliveries {
