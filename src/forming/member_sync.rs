@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
 use quorate_replicator::{Backend, Bytes, GroupStatus, NodeId, PeerState};
 use quorate_transport_quic::{IntroductionRefusal, Introductions, PeerStatus};
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::problems::{self, FormingProblems, GRACE_PERIOD};
 use super::settings::{Answers, Settings, decode_received, introduce};
@@ -49,6 +50,8 @@ pub(super) struct MemberSync {
     began: Instant,
     life: Arc<StageTask>,
     state: Mutex<SyncState>,
+    /// Wakes the healer when a node that is no member has introduced itself.
+    newcomer: Notify,
 }
 
 #[derive(Debug)]
@@ -102,7 +105,7 @@ impl MemberSync {
             founding: settings.own.founding,
         });
         let (network, backend) = (Arc::clone(network), Arc::downgrade(backend));
-        Self { node, settings, network, backend, life, began: Instant::now(), state }
+        Self { node, settings, network, backend, life, began: Instant::now(), state, newcomer: Notify::new() }
     }
 
     /// Runs until the backend is gone.
@@ -153,7 +156,12 @@ impl MemberSync {
             let failure = addresses.write(text).await.err().map(|error| error.to_string());
             troubles.set(ProblemKind::JoinFailing, note.or(failure).or(trouble));
             troubles.reports.set(ProblemKind::ClusterSplit, self.split());
-            sleep(TICK).await;
+            // The leader cannot add a node before it has heard its address.
+            let has_first_address = own.address().is_none()
+                && self.introduction(&observed).address().is_some();
+            if !has_first_address {
+                sleep(TICK).await;
+            }
         }
     }
 
@@ -224,7 +232,7 @@ impl MemberSync {
 
     async fn keep_healing(&self, reports: &Reports) -> Option<()> {
         loop {
-            sleep(TICK).await;
+            let _ = timeout(TICK, self.newcomer.notified()).await;
             let observed = self.observe()?;
             let (own, Observed { groups, mut connected, .. }) =
                 (self.introduction(&observed), observed);
@@ -387,6 +395,9 @@ impl Introductions for MemberSync {
         let observed = self.observe().ok_or(IntroductionRefusal::ShuttingDown)?;
         self.hear(&theirs, &observed);
         let mut own = self.introduction(&observed);
+        if theirs.node.is_some_and(|node| !own.members.contains(&node)) {
+            self.newcomer.notify_one();
+        }
         let mut state = self.state.lock();
         if own.is_foreign_to(&theirs)
             && !theirs.members.is_empty()
