@@ -290,7 +290,7 @@ pub struct SnapshotConfig {
 
 impl Default for SnapshotConfig {
     fn default() -> Self {
-        Self { bytes_per_second: 128 << 20, sends_max: 2, bytes_max: 64 << 30 }
+        Self { bytes_per_second: 0, sends_max: 2, bytes_max: 64 << 30 }
     }
 }
 

@@ -78,8 +78,9 @@ pub enum Input {
         index: Index,
         /// The engine's mark in the snapshot.
         mark: Bytes,
-        /// Hash of the snapshot as stored locally, excluding the mark.
-        seal: Seal,
+        /// Hash of the snapshot as stored locally, excluding the mark. Only an engine that
+        /// [compares snapshots](crate::Engine::compares_snapshots) can rely on getting it.
+        seal: Option<Seal>,
         /// Metadata from the sender's engine.
         head: Bytes,
     },

@@ -140,7 +140,7 @@ impl Engine for QuorumEngine {
             }
             Input::SnapshotStaged { index, mark, seal, head, .. } => {
                 if let Some(verified) =
-                    self.catch_up.on_snapshot(index, &mark, &seal, &head, view, keys)
+                    seal.and_then(|seal| self.catch_up.on_snapshot(index, &mark, &seal, &head, view, keys))
                 {
                     self.install_snapshot(verified, mark, out);
                 }

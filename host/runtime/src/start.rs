@@ -343,7 +343,13 @@ impl Startup<'_> {
         let shared = Arc::new(Shared::new(Arc::clone(inbox), statuses, config.groups));
         shared.status_cache().founding_refusal = founding_refusal;
         let snapshots = env.transport.as_ref().map(|transport| {
-            let snapshots = snapshots(transport, runtime, config, self.has_databases, inbox);
+            let config = SnapshotsConfig {
+                is_lockstep: inbox.is_lockstep(),
+                has_databases: self.has_databases,
+                needs_seals: slots[0].core.compares_snapshots(),
+                ..config.snapshots.clone()
+            };
+            let snapshots = snapshots(transport, runtime, config, inbox);
             for ((group, store), slot) in (0..).map(GroupId::new).zip(&stores).zip(&slots) {
                 snapshots.serve(group, store, self.reader.clone());
                 if slot.core.awaits_snapshot() {
@@ -640,12 +646,9 @@ fn forget_former_peers(transport: &dyn Transport, groups: &[GroupStatus]) {
 fn snapshots(
     transport: &Arc<dyn Transport>,
     runtime: &Handle,
-    config: &HostConfig,
-    has_databases: bool,
+    config: SnapshotsConfig,
     inbox: &Arc<Inbox<Command>>,
 ) -> Snapshots {
-    let is_lockstep = inbox.is_lockstep();
-    let config = SnapshotsConfig { is_lockstep, has_databases, ..config.snapshots.clone() };
     let inbox = Arc::clone(inbox);
     let on_snapshot: OnSnapshot = Arc::new(move |group, report| {
         let report = Command::Group(group.number() as usize, ForGroup::Snapshot(report));

@@ -671,7 +671,7 @@ impl Node {
         // A disk error here fails only the snapshot, not the node.
         let Ok(seal) = staged.seal() else { return };
         let (index, mark) = (staged.meta().index, staged.meta().mark.clone());
-        self.core.input(Input::SnapshotStaged { from, index, mark, seal, head });
+        self.core.input(Input::SnapshotStaged { from, index, mark, seal: Some(seal), head });
         self.turn(now);
     }
 

@@ -242,8 +242,7 @@ async fn ours(shape: Shape) -> Figures {
     let nodes = [1, 2].map(|node| {
         let subject = Subject::node(cluster, NodeId::new(node));
         let issued = authority.issue(&subject, Validity::days(1)).expect("a certificate");
-        let mut config = NetworkConfig::listening(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        config.limits.bulk_bytes_per_second = 0;
+        let config = NetworkConfig::listening(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
         let identity = issued.identity().expect("an identity");
         Arc::new(QuicTransport::bind(identity, 1, config).expect("a transport"))
     });

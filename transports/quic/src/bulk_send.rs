@@ -223,7 +223,6 @@ async fn push(
             Err(reason) => return reason,
         };
         let bytes = chunk.len();
-        node.throttle.pass(bytes).await;
         let mut pieces: [Bytes; 2] = [wire::chunk_head(offset, &chunk), chunk];
         match send.write_all(&mut pieces).await {
             Ok(()) => {}

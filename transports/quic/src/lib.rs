@@ -97,7 +97,6 @@ mod subject;
 mod task_set;
 mod tasks;
 pub mod tcp;
-mod throttle;
 mod tls;
 mod transport;
 mod trust_error;

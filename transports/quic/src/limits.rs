@@ -49,9 +49,6 @@ pub struct Limits {
     /// The chunk size of bulk bodies, at most 1 MiB. Each chunk has a checksum; smaller chunks add
     /// overhead.
     pub bulk_chunk_bytes: usize,
-    /// The combined rate limit of all outgoing bulk transfers; 0 for no limit. Messages always have
-    /// priority, but encrypting bulk data still takes CPU time from other work.
-    pub bulk_bytes_per_second: u64,
     /// The maximum number of client connections. At the limit, the client with the most connections
     /// loses its oldest to a client with fewer. Other new connections are refused, with advice to
     /// dial another node.
@@ -123,7 +120,6 @@ impl Default for Limits {
             stream_window_bytes: 1 << 20,
             bulk_transfers_max: 4,
             bulk_chunk_bytes: 64 << 10,
-            bulk_bytes_per_second: 128 << 20,
             clients_max: 256,
             client_lanes_max: 16,
             client_window_bytes: 16 << 20,

@@ -21,7 +21,6 @@ use crate::introductions::Introductions;
 use crate::peer::Peer;
 use crate::protocol::{Connection, Endpoint, TaskSet};
 use crate::status::{Refusals, TransferProgress};
-use crate::throttle::Throttle;
 use crate::trust_error::Distrust;
 use crate::{Identity, Limits};
 
@@ -34,7 +33,6 @@ pub(crate) struct Node {
     pub(crate) limits: Limits,
     pub(crate) listens_on: SocketAddr,
     pub(crate) silence_advice: &'static str,
-    pub(crate) throttle: Throttle,
     pub(crate) body_locks: BodyLocks,
     runtime: Handle,
     endpoint_tasks: Arc<TaskSet>,
@@ -92,7 +90,6 @@ impl Node {
             incarnation,
             listens_on: endpoint.local_addr(),
             silence_advice,
-            throttle: Throttle::new(limits.bulk_bytes_per_second),
             body_locks: BodyLocks::default(),
             runtime: Handle::current(),
             endpoint_tasks,

@@ -434,7 +434,7 @@ impl Harness {
     pub(crate) fn staged(&mut self, snapshot: &Stored) {
         let Stored { index, mark, state: seal, .. } = snapshot.clone();
         let (from, head) = (NodeId::new(2), Bytes::new());
-        self.core.input(Input::SnapshotStaged { from, index, mark, seal, head });
+        self.core.input(Input::SnapshotStaged { from, index, mark, seal: Some(seal), head });
         self.turn();
     }
 

@@ -291,7 +291,7 @@ impl Node {
     pub fn stage(&mut self, from: NodeId, snapshot: Checkpointed, head: Bytes) -> Input {
         self.staged.insert(snapshot.index, snapshot.clone());
         let Checkpointed { index, mark, state } = snapshot;
-        Input::SnapshotStaged { from, index, mark, seal: state, head }
+        Input::SnapshotStaged { from, index, mark, seal: Some(state), head }
     }
 
     /// Panics with a violated clause of the contract.

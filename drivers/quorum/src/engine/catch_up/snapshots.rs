@@ -267,7 +267,7 @@ mod tests {
     fn installs(model: FaultModel, proof: &Bytes) -> bool {
         let (mut engine, mut out) = (open(model, 4, None), Output::default());
         let (from, mark, head) = (NodeId::new(1), mark(model).encode(), proof.clone());
-        let staged = Input::SnapshotStaged { from, index: 1, mark, seal: SEAL, head };
+        let staged = Input::SnapshotStaged { from, index: 1, mark, seal: Some(SEAL), head };
         engine.step(Now::ZERO, staged, &mut out);
         engine.settle(Now::ZERO, &mut out);
         out.deliveries.iter().any(|it| matches!(it.what, Deliver::Install { index: 1, .. }))

@@ -36,12 +36,14 @@ pub struct SnapshotsConfig {
     pub(crate) is_lockstep: bool,
     /// Whether the groups keep their states in databases, so that only an export can be sent.
     pub(crate) has_databases: bool,
+    /// Whether the engines compare the seals of the snapshots that arrive.
+    pub(crate) needs_seals: bool,
 }
 
 impl Default for SnapshotsConfig {
     fn default() -> Self {
         Self {
-            bytes_per_second: Some(128 << 20),
+            bytes_per_second: None,
             sends_max: 2,
             receives_max: 4,
             bytes_max: 64 << 30,
@@ -51,6 +53,7 @@ impl Default for SnapshotsConfig {
             stalled_after: Duration::from_secs(60),
             is_lockstep: false,
             has_databases: false,
+            needs_seals: true,
         }
     }
 }

@@ -39,7 +39,7 @@ pub(super) enum Incoming {
 /// A snapshot that is durable and waits to be installed.
 pub(super) struct Waiting {
     pub(super) staged: Staged,
-    pub(super) seal: Seal,
+    pub(super) seal: Option<Seal>,
     pub(super) from: NodeId,
     pub(super) id: u128,
     pub(super) bytes: u64,

@@ -32,8 +32,8 @@ pub enum SnapshotReport {
         index: Index,
         /// The engine's mark in the snapshot.
         mark: Bytes,
-        /// The seal of the snapshot.
-        seal: Seal,
+        /// The seal of the snapshot, if the engine compares it.
+        seal: Option<Seal>,
         /// The head from the sender's engine.
         head: Bytes,
     },

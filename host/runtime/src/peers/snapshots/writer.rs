@@ -107,7 +107,7 @@ impl Writer {
     fn finish(&self, sink: SnapshotSink) -> Result<(), TransferError> {
         let Offered { from, id, bytes, .. } = self.receiving.offered;
         let staged = sink.finish(self.side.log.durable_lsn())?;
-        let seal = match staged.seal() {
+        let seal = match self.shared.config.needs_seals.then(|| staged.seal()).transpose() {
             Ok(seal) => seal,
             Err(error) => {
                 staged.discard();

@@ -32,7 +32,7 @@ async fn a_snapshot_reaches_another_node() {
         (*sender, *index, &mark[..], &head[..]),
         (from.id, 7, &b"mark of 7"[..], &b"head"[..])
     );
-    assert_eq!(*seal, from.store().pin().unwrap().unwrap().seal().unwrap());
+    assert_eq!(seal.unwrap(), from.store().pin().unwrap().unwrap().seal().unwrap());
     assert!(matches!(staged.into_input(), Some(Input::SnapshotStaged { index: 7, .. })));
     assert_eq!(from.sent().await, Ok(()));
     assert_eq!(to.store().latest(), None, "not active before it is installed");

@@ -41,7 +41,6 @@ pub(crate) fn limits() -> Limits {
     limits.backoff_min = Duration::from_millis(10);
     limits.backoff_max = Duration::from_millis(200);
     limits.handshake_timeout = Duration::from_secs(2);
-    limits.bulk_bytes_per_second = 0;
     limits.accepts_per_second = 10_000;
     limits
 }

@@ -279,17 +279,29 @@ fn offer(bytes: u64) -> BulkOffer {
     BulkOffer { id: BulkId(9), bytes, head: Bytes::new() }
 }
 
-test_on_protocols!(transfer_is_rate_limited_and_listed_in_status);
-async fn transfer_is_rate_limited_and_listed_in_status() {
-    let mut limits = limits();
-    limits.bulk_bytes_per_second = 4 << 20;
-    let nodes = Cluster::new(limits).nodes(2);
+/// Zeros that end after a mebibyte, until the semaphore is closed.
+#[derive(Debug)]
+struct Halting(tokio::sync::Semaphore);
+
+#[async_trait::async_trait]
+impl BulkSource for Halting {
+    async fn read(&self, offset: u64, bytes_max: usize) -> Result<Bytes, String> {
+        if offset >= 1 << 20 {
+            self.0.acquire().await.unwrap_err();
+        }
+        Zeros.read(offset, bytes_max).await
+    }
+}
+
+test_on_protocols!(transfer_is_listed_in_status);
+async fn transfer_is_listed_in_status() {
+    let nodes = Cluster::new(limits()).nodes(2);
     let _receivers: Vec<_> = nodes.iter().map(|node| Receiver::at(node)).collect();
     connected(&nodes[0], &nodes[1]).await;
-    let began = std::time::Instant::now();
+    let source = Arc::new(Halting(tokio::sync::Semaphore::new(0)));
     let sending = {
-        let node = Arc::clone(&nodes[0]);
-        tokio::spawn(async move { node.send_bulk(TWO, offer(2 << 20), Arc::new(Zeros)).await })
+        let (node, source) = (Arc::clone(&nodes[0]), Arc::clone(&source));
+        tokio::spawn(async move { node.send_bulk(TWO, offer(2 << 20), source).await })
     };
     for (node, direction) in [(0, Direction::Sending), (1, Direction::Receiving)] {
         until("the transfer is shown, and moves", || {
@@ -302,10 +314,8 @@ async fn transfer_is_rate_limited_and_listed_in_status() {
         })
         .await;
     }
+    source.0.close();
     sending.await.unwrap().unwrap();
-    // Check only the lower bound, allowing for the burst. A busy machine can take longer.
-    let least = (2.0 - 0.5) / 4.0;
-    assert!(began.elapsed().as_secs_f64() > least, "2 MiB at 4 MiB/s took {:?}", began.elapsed());
     until("a transfer that is over is not shown", || {
         nodes.iter().all(|node| node.status().transfers.is_empty())
     })
