@@ -166,6 +166,7 @@ pub use limits::Limits;
 pub use machine::ShardMachine;
 pub use machine::guards::{ForeignFrame, Guards};
 pub use machine::outcome::Outcome;
+pub use rows::count::Count;
 pub use rows::row::RowView;
 pub use rows::table::Table;
 pub use shards::{Shards, ShardsInternals};

@@ -3,6 +3,7 @@
 //! A `BTreeMap` would hold a second copy of each key, leave a third of each node unused, and miss
 //! the cache several times on each of its many levels. See decision 0050.
 
+pub(crate) mod count;
 pub(crate) mod key;
 pub(crate) mod mark;
 mod node;
@@ -108,6 +109,7 @@ impl<'a> Iterator for Range<'a> {
         } else if rest.is_empty() {
             let next = self.root.first_cells(Bound::Excluded(first.row.key()));
             self.front = next.expect("the last row of the range follows");
+            prefetch::prefetch_cells(self.front);
         } else {
             self.front = rest;
         }

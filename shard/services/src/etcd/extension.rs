@@ -141,8 +141,7 @@ impl Extension for Etcd {
                 let range: Range<'_> = decode_body(body)?;
                 let at = range.revision.unwrap_or(revision);
                 head.check_readable(at)?;
-                let page = read::scan(view, &range, at, PAGE_BYTES_MAX, &mut Meter::page());
-                write_body(answer, &(revision, page));
+                write_body(answer, &(revision, read::page(view, &range, at)));
             }
             protocol::READ => write_body(answer, &(revision, txn::read(body, view, head)?)),
             protocol::EVENTS => {

@@ -16,7 +16,7 @@ const BYTES_PER_ROW: usize = 1024;
 const REPLY_BYTES_PER_ROW: usize = 64;
 
 /// A page ends after this many rows, so that writers wait for at most about a millisecond.
-const PAGE_ROWS_MAX: usize = 8192;
+pub(crate) const PAGE_ROWS_MAX: usize = 8192;
 
 #[derive(Debug)]
 pub(crate) struct Meter {

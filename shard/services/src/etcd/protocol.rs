@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use failure::Failure;
+pub(crate) use range::PAIR_BYTES;
 pub use range::{KeyRange, KeyValue, Page, Range, SortBy};
 pub use txn::{Compare, Done, Put, Step, Target, Txn};
 

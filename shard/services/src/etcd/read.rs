@@ -1,11 +1,15 @@
 //! Reads keys at a revision.
 
 use bytes::Bytes;
-use quorate_shard::ShardView;
+use quorate_shard::limits::PAGE_BYTES_MAX;
+use quorate_shard::{Count, RowView, ShardView};
 
-use crate::etcd::meter::Meter;
-use crate::etcd::protocol::{KeyRange, KeyValue, Page, Range, SortBy};
-use crate::etcd::rows::{KEYS, Stored, Version};
+use crate::etcd::meter::{Meter, PAGE_ROWS_MAX};
+use crate::etcd::protocol::{KeyRange, KeyValue, PAIR_BYTES, Page, Place, Range, SortBy};
+use crate::etcd::rows::{KEYS, Stored, VERSIONS, Version, encode_place};
+
+/// The most later writes that a count undoes. They are read in order, which takes a millisecond.
+const LATER_VERSIONS_MAX: usize = 4 * PAGE_ROWS_MAX;
 
 /// Returns the newest version of a key, which may be a tombstone.
 pub(crate) fn newest(view: ShardView<'_>, key: &[u8]) -> Option<Version> {
@@ -53,13 +57,64 @@ pub(crate) fn scan(
     bytes_max: usize,
     meter: &mut Meter,
 ) -> Page {
+    scan_until(view, range, revision, (bytes_max, u64::MAX), meter)
+}
+
+/// Like [`scan`] for a query. If it can, it counts the keys beyond the limit without visiting them,
+/// because a client that reads a list in pages gets that count with each page.
+pub(crate) fn page(view: ShardView<'_>, range: &Range<'_>, revision: i64) -> Page {
+    let (meter, plain) = (&mut Meter::page(), Range::new(range.keys));
+    let takes_first_keys = (range.created, range.modified) == (plain.created, plain.modified)
+        && (range.is_in_key_order() || range.limit == 0)
+        && !range.keys.end.is_empty();
+    let matched_max = if takes_first_keys { range.limit } else { u64::MAX };
+    let mut page = scan_until(view, range, revision, (PAGE_BYTES_MAX, matched_max), meter);
+    if let Some(key) = page.next.take_if(|_| page.matched == matched_max) {
+        let keys = KeyRange { key: &key, ..range.keys };
+        let rest = count(view, keys, revision).unwrap_or_else(|| {
+            scan(view, &Range { keys, limit: 0, ..*range }, revision, PAGE_BYTES_MAX, meter)
+        });
+        page.count += rest.count;
+        (page.matched, page.next) = (page.count, rest.next);
+    }
+    page
+}
+
+/// Counts the keys that are live now, and undoes the creations and deletes after `revision`.
+/// Returns `None` if there are so many later writes that a scan is faster.
+fn count(view: ShardView<'_>, keys: KeyRange<'_>, revision: i64) -> Option<Page> {
+    let is_live = |row: RowView<'_>| Version::decode(row.bytes()).is_live();
+    let Count { rows, next, .. } = view.count(KEYS, keys.bounds(), is_live, PAGE_ROWS_MAX);
+    let was_counted = |key| keys.contains(key) && next.is_none_or(|next| key < next);
+    let mut later = Stored::from(view, Place::first(revision + 1));
+    let mut count = rows as i64;
+    for stored in later.by_ref().take(rows.min(LATER_VERSIONS_MAX)) {
+        match stored.version.count {
+            0 if was_counted(stored.key()) => count += 1,
+            1 if was_counted(stored.key()) => count -= 1,
+            _ => {}
+        }
+    }
+    let next = next.map(Bytes::copy_from_slice);
+    let count = u64::try_from(count).ok().filter(|_| later.next().is_none())?;
+    Some(Page { count, next, ..Page::default() })
+}
+
+/// Like [`scan`], and also ends before the next key once `matched_max` keys have matched.
+fn scan_until(
+    view: ShardView<'_>,
+    range: &Range<'_>,
+    revision: i64,
+    (bytes_max, matched_max): (usize, u64),
+    meter: &mut Meter,
+) -> Page {
     let is_within = |(least, greatest), number| least <= number && number <= greatest;
     let sorts_values = range.sort_by == SortBy::Value;
     let taken_max =
         if range.is_in_key_order() || range.limit == 0 { range.limit } else { u64::MAX };
-    let (mut page, mut bytes) = (Page::default(), 0);
+    let (mut page, mut places, mut bytes) = (Page::default(), Vec::new(), 0);
     for (key, newest) in newest_of(view, range.keys) {
-        if meter.is_spent() || bytes >= bytes_max {
+        if meter.is_spent() || bytes >= bytes_max || page.matched == matched_max {
             page.next = Some(Bytes::copy_from_slice(key));
             break;
         }
@@ -75,15 +130,20 @@ pub(crate) fn scan(
         if page.matched > taken_max {
             continue;
         }
-        let taken = match range.with_values || sorts_values {
-            true => pair(view, &version),
-            false => Some(version.pair(Bytes::copy_from_slice(key), Bytes::new())),
-        };
-        let Some(taken) = taken else { continue };
-        bytes += taken.bytes();
-        meter.count_bytes(if sorts_values { taken.bytes() } else { key.len() });
-        page.pairs.push(taken);
+        let mut taken_bytes = PAIR_BYTES + key.len();
+        if range.with_values || sorts_values {
+            taken_bytes += version.value_bytes as usize;
+            places.push(encode_place(version.place));
+        } else {
+            page.pairs.push(version.pair(Bytes::copy_from_slice(key), Bytes::new()));
+        }
+        bytes += taken_bytes;
+        meter.count_bytes(if sorts_values { taken_bytes } else { key.len() });
     }
+    // Only a corrupt checkpoint can lack one of these rows.
+    page.pairs.reserve(places.len());
+    page.pairs
+        .extend(view.get_many(VERSIONS, &places).flatten().map(|row| Stored::new(row).pair()));
     range.arrange(&mut page.pairs);
     page
 }

@@ -141,6 +141,58 @@ fn old_revisions_of_a_hot_key_stay_readable_through_a_restart_and_a_sweep() {
     assert_eq!(space.read(Some(1029)), Err(Failure::Compacted.into()));
 }
 
+/// Returns the count of a range with a limit, and the number of its pages.
+fn count(space: &Space, range: Range<'_>) -> (u64, usize) {
+    let (_, Page { count, matched, next, .. }) = space.ask(protocol::PAGE, &range).unwrap();
+    assert_eq!(count, matched);
+    let Some(key) = next else { return (count, 1) };
+    let (keys, limit) = (KeyRange { key: &key, ..range.keys }, range.limit.saturating_sub(count));
+    let (rest, pages) = self::count(space, Range { keys, limit, ..range });
+    (count + rest, pages + 1)
+}
+
+#[test]
+fn limited_range_counts_the_keys_of_its_revision() {
+    let (mut space, mut random) = (Space::new(1 << 30), fastrand::Rng::with_seed(1));
+    let keys = Vec::from_iter((0..24_000_u16).map(u16::to_be_bytes));
+    keys.chunks(1000)
+        .for_each(|keys| _ = space.write(keys.iter().map(|it| put(it, b"", 0)).collect()));
+    let mut live = std::collections::BTreeSet::from_iter(keys.iter().copied());
+    let mut states = BTreeMap::from([(space.summary().0, live.clone())]);
+    for step in 0..60 {
+        let (start, length) = (random.usize(..23_000), random.usize(1..300));
+        let run = &keys[start..start + length];
+        let revision = if random.bool() {
+            live.extend(run);
+            space.write(run.iter().map(|key| put(key, b"", 0)).collect())
+        } else {
+            live.retain(|key| !(run[0]..keys[start + length]).contains(key));
+            let keys = KeyRange { key: &run[0], end: &keys[start + length] };
+            space.write(vec![Step::Delete { keys, with_previous: false }])
+        };
+        if step == 40 {
+            space.compact();
+            states.clear();
+        }
+        states.insert(revision.unwrap(), live.clone());
+        let (revision, state) = random.choice(&states).unwrap();
+        let (from, length) =
+            (random.usize(..12_000), *random.choice(&[1, 40, 900, 11_999]).unwrap());
+        let (key, end) = (&keys[from], &keys[from + length]);
+        for (keys, expected) in [
+            (KeyRange { key, end }, state.range(*key..*end).count()),
+            (KeyRange { key, ..KeyRange::ALL }, state.range(*key..).count()),
+        ] {
+            let (revision, limit) = (Some(*revision), random.u64(..3) * 10);
+            let range = Range { revision, limit, ..Range::new(keys) };
+            assert_eq!(count(&space, range).0, expected as u64, "step {step}");
+        }
+    }
+    let first = Range { limit: 10, ..Range::new(KeyRange::ALL) };
+    count(&space, first);
+    assert_eq!(count(&space, first), (live.len() as u64, 1), "the rest is not visited again");
+}
+
 #[test]
 fn live_reader_gets_the_events_that_a_compaction_overtakes_in_their_own_batch() {
     let mut space = Space::new(1 << 30);

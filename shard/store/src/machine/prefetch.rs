@@ -36,6 +36,7 @@ pub(crate) fn prefetch_runs<'a>(
         let frame = &runs.next()?[0].frame;
         Some((key_of_put(&frame.payload)?, world.shard(&frame.shard)?))
     });
+    shards.iter().flatten().for_each(|(_, shard)| shard.prefetch());
     // A shard may occur twice, so waiting for its lock could deadlock with a waiting writer.
     let states = shards.each_ref().map(|found| {
         let (key, shard) = found.as_ref()?;

@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 
+use super::count::Counts;
 use super::path::Path;
 use super::sorted::{Keyed, Sorted, common_length};
 use crate::rows::key::Key;
@@ -40,7 +41,8 @@ pub(super) enum Node {
 #[derive(Debug)]
 pub(super) struct Branch {
     separators: Sorted<Key>,
-    children: Vec<Node>,
+    pub(super) children: Vec<Node>,
+    pub(super) counts: Counts,
 }
 
 impl Default for Node {
@@ -53,8 +55,7 @@ impl Node {
     /// Replaces this node with a branch whose children are this node and `right`.
     fn add_level(&mut self, separator: Key, right: Self) {
         let children = vec![std::mem::take(self), right];
-        *self =
-            Self::Branch(Box::new(Branch { separators: Sorted::new(vec![separator]), children }));
+        *self = Self::Branch(Branch::new(Sorted::new(vec![separator]), children));
     }
 
     pub(super) fn for_each(&mut self, visit: &mut dyn FnMut(&mut Row)) {
@@ -98,6 +99,7 @@ impl Node {
             },
             Self::Branch(branch) => {
                 let index = branch.child_of(key);
+                branch.counts.forget(index);
                 let (path, cell) = branch.children[index].find(key);
                 (path.below(index), cell)
             }
@@ -108,19 +110,11 @@ impl Node {
     pub(super) fn first_cells(&self, from: Bound<&[u8]>) -> Option<&[Cell]> {
         match self {
             Self::Leaf(cells) => {
-                let start = match from {
-                    Bound::Included(key) => cells.search(key).unwrap_or_else(|index| index),
-                    Bound::Excluded(key) => index_after(cells, key),
-                    Bound::Unbounded => 0,
-                };
-                Some(&cells.items()[start..]).filter(|cells| !cells.is_empty())
+                Some(&cells.items()[start_of(cells, from)..]).filter(|cells| !cells.is_empty())
             }
             Self::Branch(branch) => {
-                let first = match from {
-                    Bound::Included(key) | Bound::Excluded(key) => branch.child_of(key),
-                    Bound::Unbounded => 0,
-                };
-                branch.children[first..].iter().find_map(|child| child.first_cells(from))
+                let children = &branch.children[branch.first_child(from)..];
+                children.iter().find_map(|child| child.first_cells(from))
             }
         }
     }
@@ -129,19 +123,11 @@ impl Node {
     pub(super) fn last_cells(&self, to: Bound<&[u8]>) -> Option<&[Cell]> {
         match self {
             Self::Leaf(cells) => {
-                let end = match to {
-                    Bound::Included(key) => index_after(cells, key),
-                    Bound::Excluded(key) => cells.search(key).unwrap_or_else(|index| index),
-                    Bound::Unbounded => cells.items().len(),
-                };
-                Some(&cells.items()[..end]).filter(|cells| !cells.is_empty())
+                Some(&cells.items()[..end_of(cells, to)]).filter(|cells| !cells.is_empty())
             }
             Self::Branch(branch) => {
-                let last = match to {
-                    Bound::Included(key) | Bound::Excluded(key) => branch.child_of(key),
-                    Bound::Unbounded => branch.children.len() - 1,
-                };
-                branch.children[..=last].iter().rev().find_map(|child| child.last_cells(to))
+                let children = &branch.children[..=branch.last_child(to)];
+                children.iter().rev().find_map(|child| child.last_cells(to))
             }
         }
     }
@@ -213,9 +199,10 @@ impl Node {
             }
             Self::Branch(branch) => {
                 let separators = branch.separators.split_off(half);
-                let right = Branch { separators, children: branch.children.split_off(half) };
+                let right = Branch::new(separators, branch.children.split_off(half));
                 branch.children.shrink_to_fit();
-                (branch.separators.remove(half - 1), Self::Branch(Box::new(right)))
+                branch.counts = Counts::default();
+                (branch.separators.remove(half - 1), Self::Branch(right))
             }
         }
     }
@@ -234,6 +221,7 @@ impl Node {
                 separators.extend(right.separators.take());
                 left.separators = Sorted::new(separators);
                 left.children.append(&mut right.children);
+                left.counts = Counts::default();
             }
             _ => unreachable!("all leaves have the same depth"),
         }
@@ -256,6 +244,26 @@ impl Node {
 }
 
 impl Branch {
+    fn new(separators: Sorted<Key>, children: Vec<Node>) -> Box<Self> {
+        Box::new(Self { separators, children, counts: Counts::default() })
+    }
+
+    /// Returns the index of the first child that may have rows within a lower bound.
+    pub(super) fn first_child(&self, from: Bound<&[u8]>) -> usize {
+        match from {
+            Bound::Included(key) | Bound::Excluded(key) => self.child_of(key),
+            Bound::Unbounded => 0,
+        }
+    }
+
+    /// Returns the index of the last child that may have rows within an upper bound.
+    pub(super) fn last_child(&self, to: Bound<&[u8]>) -> usize {
+        match to {
+            Bound::Included(key) | Bound::Excluded(key) => self.child_of(key),
+            Bound::Unbounded => self.children.len() - 1,
+        }
+    }
+
     /// Returns the child in which `key` belongs.
     pub(super) fn child(&self, key: &[u8]) -> &Node {
         &self.children[self.child_of(key)]
@@ -269,6 +277,7 @@ impl Branch {
     fn insert_after(&mut self, index: usize, separator: Key, child: Node) {
         self.separators.insert(index, separator);
         self.children.insert(index + 1, child);
+        self.counts = Counts::default();
     }
 
     fn split_if_full(&mut self, index: usize) {
@@ -283,8 +292,27 @@ impl Branch {
             let left = index.saturating_sub(1);
             let (separator, right) = (self.separators.remove(left), self.children.remove(left + 1));
             self.children[left].merge(separator, right);
+            self.counts = Counts::default();
             self.split_if_full(left);
         }
+    }
+}
+
+/// Returns the index of the first row within a lower bound.
+pub(super) fn start_of(cells: &Sorted<Cell>, from: Bound<&[u8]>) -> usize {
+    match from {
+        Bound::Included(key) => cells.search(key).unwrap_or_else(|index| index),
+        Bound::Excluded(key) => index_after(cells, key),
+        Bound::Unbounded => 0,
+    }
+}
+
+/// Returns the index after the last row within an upper bound.
+pub(super) fn end_of(cells: &Sorted<Cell>, to: Bound<&[u8]>) -> usize {
+    match to {
+        Bound::Included(key) => index_after(cells, key),
+        Bound::Excluded(key) => cells.search(key).unwrap_or_else(|index| index),
+        Bound::Unbounded => cells.items().len(),
     }
 }
 

@@ -3,7 +3,7 @@
 //! One lookup in a large table waits for memory several times in a row. Here each step is a short
 //! loop over all keys, in which the CPU has many loads in flight.
 
-use std::hint::black_box;
+use std::cmp::Ordering;
 
 use super::Rows;
 use super::node::{Cell, Node};
@@ -11,28 +11,44 @@ use super::node::{Cell, Node};
 /// The most keys of one call: about as many cache misses as a core can have in flight.
 pub(crate) const PREFETCH_KEYS: usize = 16;
 
-/// Loads the nodes and rows for up to [`PREFETCH_KEYS`] keys, each in its table, into the CPU's
-/// cache. Returns the cell that each key probably has.
-pub(crate) fn prefetch<'a>(
-    mut keys: impl Iterator<Item = (&'a Rows, &'a [u8])>,
+/// Looks up at most [`PREFETCH_KEYS`] keys, each in its table, and so loads their nodes and rows into
+/// the CPU's cache.
+pub(crate) fn prefetch<'a, 'k>(
+    mut keys: impl Iterator<Item = (&'a Rows, &'k [u8])>,
 ) -> [Option<&'a Cell>; PREFETCH_KEYS] {
     let mut searches: [_; PREFETCH_KEYS] =
         std::array::from_fn(|_| keys.next().map(|(rows, key)| (&rows.root, key)));
-    let mut cells = [None; PREFETCH_KEYS];
-    let mut has_children = true;
-    while std::mem::take(&mut has_children) {
+    let mut candidates: [&[Cell]; PREFETCH_KEYS] = Default::default();
+    let mut is_searching = true;
+    while std::mem::take(&mut is_searching) {
         searches.iter().flatten().for_each(|(node, _)| node.prefetch());
-        for ((node, key), cell) in searches.iter_mut().flatten().zip(&mut cells) {
+        for ((node, key), cells) in searches.iter_mut().flatten().zip(&mut candidates) {
             match node {
-                Node::Branch(branch) => (*node, has_children) = (branch.child(key), true),
-                Node::Leaf(leaf) => *cell = leaf.candidates(key).last(),
+                Node::Branch(branch) => (*node, is_searching) = (branch.child(key), true),
+                Node::Leaf(leaf) => *cells = leaf.candidates(key),
             }
         }
     }
-    for cell in cells.iter().flatten() {
-        black_box(cell.row.key());
+    // The binary searches among the candidates advance in step, too.
+    let mut found = [None; PREFETCH_KEYS];
+    while candidates.iter().any(|cells| !cells.is_empty()) {
+        prefetch_cells(candidates.iter().filter_map(|cells| cells.get(cells.len() / 2)));
+        let searches = searches.iter().flatten().zip(&mut candidates).zip(&mut found);
+        for (((_, key), cells), found) in searches {
+            let (before, [middle, after @ ..]) = cells.split_at(cells.len() / 2) else { continue };
+            (*cells, *found) = match middle.row.key().cmp(key) {
+                Ordering::Less => (after, None),
+                Ordering::Greater => (before, None),
+                Ordering::Equal => (&[][..], Some(middle)),
+            };
+        }
     }
-    cells
+    found
+}
+
+/// Loads the rows of `cells` into the CPU's cache.
+pub(super) fn prefetch_cells<'a>(cells: impl IntoIterator<Item = &'a Cell>) {
+    cells.into_iter().for_each(|cell| cell.row.prefetch());
 }
 
 #[cfg(test)]

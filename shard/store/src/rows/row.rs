@@ -75,6 +75,12 @@ impl Row {
         self.0.len() - KEY_LENGTH_BYTES
     }
 
+    /// Loads both ends of the row into the CPU's cache. The first shares a line with its counter.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        std::hint::black_box((self.0.first().copied(), self.0.last().copied()));
+    }
+
     fn key_end(&self) -> usize {
         KEY_LENGTH_BYTES + usize::from(u16::from_le_bytes([self.0[0], self.0[1]]))
     }

@@ -8,10 +8,11 @@ use std::sync::{Arc, RwLock};
 use quorate_replicator::{LogTime, ShardKey};
 
 use crate::limits::{DEADLINE_BYTES, NAMESPACE_BYTES, ROW_BYTES};
-use crate::rows::Rows;
+use crate::rows::count::Count;
 use crate::rows::mark::Mark;
 use crate::rows::row::{Row, RowView};
 use crate::rows::table::KV_TABLE;
+use crate::rows::{PREFETCH_KEYS, Rows, prefetch};
 use crate::store::changes::retained::Retained;
 use crate::store::changes::{ChangeList, ChangeView};
 use crate::store::jumps::Jumps;
@@ -40,6 +41,12 @@ impl Shard {
 
     pub(crate) fn key(&self) -> &ShardKey {
         &self.key
+    }
+
+    /// Loads the lock into the CPU's cache. Taking it cannot overlap with other misses.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        std::hint::black_box(self.state.is_poisoned());
     }
 
     /// Records a use. A writer must hold the lock, so that a sweep cannot miss its write.
@@ -314,6 +321,35 @@ impl<'a> ShardView<'a> {
     /// Returns a row of a table.
     pub fn get(self, table: u8, key: &[u8]) -> Option<RowView<'a>> {
         self.state.row(table, key).map(Row::view)
+    }
+
+    /// Returns the row of each key. In a large table, this is faster than [`get`](Self::get) for
+    /// each.
+    pub fn get_many<K: AsRef<[u8]>>(
+        self,
+        table: u8,
+        keys: &[K],
+    ) -> impl Iterator<Item = Option<RowView<'a>>> {
+        let rows = self.state.rows(table);
+        keys.chunks(PREFETCH_KEYS).flat_map(move |keys| {
+            let cells = prefetch(keys.iter().filter_map(|key| Some((rows?, key.as_ref()))));
+            cells.into_iter().take(keys.len()).map(|cell| Some(cell?.row.view()))
+        })
+    }
+
+    /// Counts the rows of a range that pass `test`, until it has visited about `visits_max`.
+    ///
+    /// The table remembers its counts, so it must always be given the same test. A later call then
+    /// visits only the rows near the ends of its range and near the writes since. How far a call
+    /// gets thus differs between nodes: only a [query](crate::Extension::query) may use this.
+    pub fn count(
+        self,
+        table: u8,
+        bounds: (Bound<&[u8]>, Bound<&[u8]>),
+        test: fn(RowView<'_>) -> bool,
+        visits_max: usize,
+    ) -> Count<'a> {
+        self.state.rows(table).map(|rows| rows.count(bounds, test, visits_max)).unwrap_or_default()
     }
 
     /// Returns the rows in a range, in key order. The range is empty if `to` is before `from`.

@@ -5,6 +5,9 @@ use std::ops::{Bound, RangeBounds};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+/// About how many bytes a pair takes in a reply, beyond its key and value.
+pub(crate) const PAIR_BYTES: usize = 32;
+
 /// One version of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValue {
@@ -25,7 +28,7 @@ pub struct KeyValue {
 impl KeyValue {
     /// Returns about how many bytes the pair takes in a reply.
     pub(crate) fn bytes(&self) -> usize {
-        self.key.len() + self.value.len() + 32
+        self.key.len() + self.value.len() + PAIR_BYTES
     }
 }
 

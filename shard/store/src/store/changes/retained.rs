@@ -51,6 +51,11 @@ impl Retained {
         std::hint::black_box(self.list.back().map(|last| last.table));
     }
 
+    /// Returns the oldest version.
+    pub(crate) fn first(&self) -> Option<&Version> {
+        self.list.iter().next()
+    }
+
     /// Records that the versions of `revision` lack their `before`.
     pub(crate) fn cannot_undo(&mut self, revision: u64) {
         self.undone_to = revision;

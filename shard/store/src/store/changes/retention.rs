@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 
 use crate::Table;
+use crate::rows::PREFETCH_KEYS;
 use crate::rows::row::Row;
 use crate::store::changes::Write;
 use crate::store::changes::history_budget::HistoryBudget;
@@ -74,7 +75,13 @@ impl Retention {
     /// Drops the oldest versions that exceed the limit. The caller must not hold a shard lock.
     pub(crate) fn trim(&mut self) {
         let bytes_max = self.budget.request(self.bytes);
-        while self.bytes > bytes_max {
+        for dropped in 0.. {
+            if self.bytes <= bytes_max {
+                break;
+            }
+            if dropped % PREFETCH_KEYS == 0 {
+                self.prefetch(self.bytes - bytes_max);
+            }
             let (shard, run_bytes) = self.runs.front_mut().expect("each version is in a run");
             let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
             let freed = state.retained.drop_oldest((self.bytes - bytes_max).min(*run_bytes));
@@ -85,5 +92,22 @@ impl Retention {
                 self.runs.pop_front();
             }
         }
+    }
+
+    /// Loads the first version of the next runs with these `bytes` into the CPU's cache. With many
+    /// namespaces, each run has a single version, and dropping it waits for memory four times.
+    fn prefetch(&self, mut bytes: u64) {
+        let mut runs = self.runs.iter().take_while(|(_, run_bytes)| {
+            let is_wanted = bytes > 0;
+            bytes = bytes.saturating_sub(*run_bytes);
+            is_wanted
+        });
+        let shards: [_; PREFETCH_KEYS] = std::array::from_fn(|_| Some(&runs.next()?.0));
+        shards.iter().flatten().for_each(|shard| shard.prefetch());
+        // A shard may occur twice, so waiting for its lock could deadlock with a waiting writer.
+        let states = shards.map(|shard| shard?.state.try_read().ok());
+        let versions = states.each_ref().map(|state| state.as_ref()?.retained.first());
+        let rows = versions.map(|version| Some([version?.before.as_ref(), version?.after.row()]));
+        rows.iter().flatten().flatten().flatten().for_each(|row| row.prefetch());
     }
 }
