@@ -34,7 +34,7 @@ mod requests;
 mod space;
 
 use bytes::Bytes;
-use quorate_driver_api::{Admin, BatchDecoder, Deliver, Demand, Input, Now};
+use quorate_driver_api::{Admin, BatchDecoder, DecodedBatch, Deliver, Demand, Input, Now};
 use quorate_replicator::application::Review;
 use quorate_replicator::{CalendarTime, Event as Published, LogTime, Role};
 use quorate_storage::{Entry, Index, Seq};
@@ -415,15 +415,18 @@ impl<C: Responders> HostCore<C> {
                 Deliver::Batch { .. } if self.integrity.condition().awaits_snapshot() => {}
                 Deliver::Batch { entry, mark, proof } => {
                     let closed = self.jobs.read_gate.as_ref().map(|gate| gate.try_close());
+                    let mut decoded = None;
                     if self.jobs.are_run {
-                        self.jobs.reservation = self.state.reserve(&entry, &mut self.decoder);
+                        decoded = self.state.preview(&entry, &mut self.decoder);
+                        self.jobs.reservation =
+                            decoded.as_ref().and_then(|it| self.state.reserve(it));
                     }
                     if self.jobs.reservation.is_some() || matches!(closed, Some(None)) {
                         self.jobs.takes_next_batch = true;
                         self.engine.put_back(Deliver::Batch { entry, mark, proof });
                         break;
                     }
-                    match catch_panic(|| self.apply(&entry)) {
+                    match catch_panic(|| self.apply(&entry, decoded)) {
                         Ok(Ok(mut batch)) => {
                             let input = self.follow(now, &entry, mark, &mut batch);
                             self.state.recycle(batch.accepted);
@@ -459,11 +462,15 @@ impl<C: Responders> HostCore<C> {
         applied
     }
 
-    fn apply(&mut self, entry: &Entry) -> Result<Applied, ApplyError> {
+    fn apply(
+        &mut self,
+        entry: &Entry,
+        decoded: Option<DecodedBatch>,
+    ) -> Result<Applied, ApplyError> {
         let has_subscribers = !self.subscriptions.is_empty();
         let Self { decoder, state, pool, responders, .. } = self;
         let completed = &mut responders.completed;
-        apply(entry, decoder, state, pool, completed, has_subscribers)
+        apply((entry, decoded), decoder, state, pool, completed, has_subscribers)
     }
 
     /// Notifies the parts that follow the state of a batch. Returns the input for the engine.

@@ -121,7 +121,7 @@ impl ReplayReplica {
         }
         let (mut decoder, mut pool) = (BatchDecoder::default(), Pool::default());
         catch_panic(|| {
-            apply(entry, &mut decoder, &mut self.state, &mut pool, &mut Vec::new(), false)
+            apply((entry, None), &mut decoder, &mut self.state, &mut pool, &mut Vec::new(), false)
         })
         .map_err(|source| AdvanceError(Cause::Panicked { index: entry.index, source }))?
         .map_err(|error| AdvanceError(Cause::NotApplied(error)))?;

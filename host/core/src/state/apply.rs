@@ -111,7 +111,7 @@ impl Unanswered {
     ) -> Result<Self, ApplyError> {
         let _span = trace_span!(target: "quorate::frame", "apply", index = entry.index).entered();
         let before = state.extent();
-        let applied = apply_encoded(entry, decoder, state)?;
+        let applied = apply_encoded((entry, None), decoder, state)?;
         let results = state.end_batch()?;
         let (replies, mut decisions) = (state.replies().to_vec(), Vec::new());
         state.decisions(&applied, |content, decision| decisions.push((content.into(), decision)));
@@ -145,13 +145,13 @@ impl Unanswered {
     }
 }
 
-/// Applies the entry at the next index.
+/// Applies the entry at the next index. The caller passes its batch if it has decoded that.
 ///
 /// # Errors
 ///
 /// This node cannot apply the batch as the others do. The caller must stop the group.
 pub(crate) fn apply(
-    entry: &Entry,
+    (entry, decoded): (&Entry, Option<DecodedBatch>),
     decoder: &mut BatchDecoder,
     state: &mut GroupState,
     pool: &mut Pool,
@@ -173,7 +173,7 @@ pub(crate) fn apply(
             state.grow(bytes.len());
             (state.apply(index, stamped, frames), waiters)
         }
-        _ => (apply_encoded(entry, decoder, state)?, Vec::new()),
+        _ => (apply_encoded((entry, decoded), decoder, state)?, Vec::new()),
     };
     state.commit_copy().map_err(ApplyError::NotCommitted)?;
     let results = state.end_batch()?;
@@ -198,14 +198,17 @@ pub(crate) fn apply(
 
 /// Decodes and applies an entry. After an error, the state is unchanged.
 fn apply_encoded(
-    entry: &Entry,
+    (entry, decoded): (&Entry, Option<DecodedBatch>),
     decoder: &mut BatchDecoder,
     state: &mut GroupState,
 ) -> Result<AppliedBatch, ApplyError> {
     let Body::Frames(bytes) = &entry.body else {
         return Ok(state.apply(entry.index, LogTime::ZERO, std::iter::empty()));
     };
-    let DecodedBatch { head, frames } = decode(entry.index, bytes, decoder, state)?;
+    let batch = decoded.map_or_else(|| decoder.decode(bytes), Ok);
+    let batch = batch.map_err(|error| ApplyError::Unreadable { index: entry.index, error })?;
+    check(entry.index, &batch, state)?;
+    let DecodedBatch { head, frames } = batch;
     state.prefetch(frames.iter());
     state.raise_protocol(batch_protocol(bytes).expect("the batch was decoded"));
     state.grow(bytes.len());
@@ -222,14 +225,8 @@ fn trace_frames(batch: &AppliedBatch) {
     }
 }
 
-/// Decodes a batch, and checks that this node would apply it as its proposer does.
-fn decode(
-    index: Index,
-    bytes: &Bytes,
-    decoder: &mut BatchDecoder,
-    state: &mut GroupState,
-) -> Result<DecodedBatch, ApplyError> {
-    let batch = decoder.decode(bytes).map_err(|error| ApplyError::Unreadable { index, error })?;
+/// Checks that this node would apply a batch as its proposer does.
+fn check(index: Index, batch: &DecodedBatch, state: &mut GroupState) -> Result<(), ApplyError> {
     if !state.check_witness(&batch.head.witness) {
         return Err(ApplyError::OtherHistory { index, at: batch.head.witness.index });
     }
@@ -237,7 +234,7 @@ fn decode(
     if let Some(reason) = batch.frames.iter().find_map(|frame| preview.unknown(frame)) {
         return Err(ApplyError::Unsupported { index, reason });
     }
-    Ok(batch)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -256,7 +253,7 @@ mod tests {
         let decoder = &mut BatchDecoder::default();
 
         let other = entry(2, batch(HistoryHash { index: 1, history: [7; 32] }));
-        let cause = apply(&other, decoder, &mut state, &mut pool, &mut completed, false)
+        let cause = apply((&other, None), decoder, &mut state, &mut pool, &mut completed, false)
             .unwrap_err()
             .to_string();
         assert!(cause.contains("differs") && cause.contains("program version"), "{cause}");
@@ -264,7 +261,9 @@ mod tests {
 
         let same = entry(2, batch(state.history_hash()));
         assert!(
-            apply(&same, decoder, &mut state, &mut pool, &mut completed, false).unwrap().is_remote
+            apply((&same, None), decoder, &mut state, &mut pool, &mut completed, false)
+                .unwrap()
+                .is_remote
         );
         assert_eq!((state.applied(), completed.len(), pool.frames()), (2, 1, 0));
     }

@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use quorate_driver_api::BatchDecoder;
+use quorate_driver_api::{BatchDecoder, DecodedBatch};
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Outcomes, RestoreError, Router, StateMachine,
 };
@@ -33,15 +33,19 @@ impl GroupState {
         self.machine.checkpoint_may_block()
     }
 
-    /// See [`StateMachine::reserve`].
+    /// Decodes an entry if the machine wants to [`reserve`](Self::reserve) it.
     #[inline]
-    pub(crate) fn reserve(
+    pub(crate) fn preview(
         &self,
         entry: &Entry,
         decoder: &mut BatchDecoder,
-    ) -> Option<Box<dyn Debug + Send>> {
+    ) -> Option<DecodedBatch> {
         let Body::Frames(bytes) = &entry.body else { return None };
-        let batch = self.machine.has_slow_batches().then(|| decoder.decode(bytes))?.ok()?;
+        self.machine.has_slow_batches().then(|| decoder.decode(bytes))?.ok()
+    }
+
+    /// See [`StateMachine::reserve`].
+    pub(crate) fn reserve(&self, batch: &DecodedBatch) -> Option<Box<dyn Debug + Send>> {
         self.machine.reserve(&batch.frames, batch.head.log_time)
     }
 
