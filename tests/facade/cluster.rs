@@ -34,6 +34,7 @@ mod route;
 mod runner;
 #[cfg(feature = "local")]
 mod scripted;
+mod silent_leader;
 mod slow_readers;
 mod stopped;
 mod subscribers;
