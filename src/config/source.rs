@@ -11,6 +11,10 @@ use toml::de::{DeTable, DeValue};
 use super::error::ConfigError;
 use super::origin::{Explained, Origin};
 
+/// Settings that limited the rate of snapshots, too.
+const REMOVED_RATES: [&str; 2] =
+    ["transport.quic.limits.bulk_bytes_per_second", "transport.tcp.limits.bulk_bytes_per_second"];
+
 /// A configuration text, and its name for error messages.
 #[derive(Clone, Debug)]
 pub(super) struct SourceText {
@@ -32,6 +36,10 @@ impl SourceText {
                 "" => key.get_ref().to_string(),
                 path => format!("{path}.{}", key.get_ref()),
             };
+            if REMOVED_RATES.contains(&&*path) {
+                let problem = format!("{path} no longer exists; set snapshot.bytes_per_second");
+                return Err(self.problem(key.span(), problem));
+            }
             match value.get_ref() {
                 DeValue::Table(table) => self.note_origins(&path, table, origins)?,
                 // The `toml` crate can parse integers beyond `i64`, but cannot serialize them.

@@ -105,7 +105,16 @@ impl MemberSync {
             founding: settings.own.founding,
         });
         let (network, backend) = (Arc::clone(network), Arc::downgrade(backend));
-        Self { node, settings, network, backend, life, began: Instant::now(), state, newcomer: Notify::new() }
+        Self {
+            node,
+            settings,
+            network,
+            backend,
+            life,
+            began: Instant::now(),
+            state,
+            newcomer: Notify::new(),
+        }
     }
 
     /// Runs until the backend is gone.
@@ -157,8 +166,8 @@ impl MemberSync {
             troubles.set(ProblemKind::JoinFailing, note.or(failure).or(trouble));
             troubles.reports.set(ProblemKind::ClusterSplit, self.split());
             // The leader cannot add a node before it has heard its address.
-            let has_first_address = own.address().is_none()
-                && self.introduction(&observed).address().is_some();
+            let has_first_address =
+                own.address().is_none() && self.introduction(&observed).address().is_some();
             if !has_first_address {
                 sleep(TICK).await;
             }

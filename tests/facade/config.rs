@@ -96,6 +96,14 @@ fn file_errors_report_line_and_column() {
 }
 
 #[test]
+fn removed_rate_of_the_transport_names_its_replacement() {
+    for transport in ["quic", "tcp"] {
+        let error = refused(&format!("[transport.{transport}.limits]\nbulk_bytes_per_second = 1"));
+        assert!(error.starts_with("q.toml:2:1: ") && error.contains("snapshot.bytes_per_second"));
+    }
+}
+
+#[test]
 fn error_excerpt_underlines_the_invalid_value() {
     assert_eq!(
         refused("# comment\n[node]\nid = \"sieben ü\"\n"),
