@@ -3,11 +3,11 @@
 //! Callers share one table with three tasks: one writes requests, one reads answers, and one fails
 //! the calls that are overdue. A call has no task or timer of its own.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_replicator::ShardKey;
 use quorate_transport_quic::{Lane, LaneReceiver, LaneSender};
@@ -92,7 +92,7 @@ struct Waiting {
 #[derive(Debug, Default)]
 struct Table {
     /// By call number.
-    calls: BTreeMap<u64, Pending>,
+    calls: HashMap<u64, Pending>,
     next_number: u64,
     /// The requests from this number on are queued.
     next_to_write: u64,
@@ -183,16 +183,14 @@ impl Waiting {
         table.answered = 0;
         let mut bytes = 0;
         let mut messages = Vec::new();
-        for (number, call) in table.calls.range_mut(table.next_to_write..) {
-            if bytes >= WRITE_BYTES {
-                table.next_to_write = *number;
-                return messages;
+        while table.next_to_write < table.next_number && bytes < WRITE_BYTES {
+            if let Some(call) = table.calls.get_mut(&table.next_to_write) {
+                let message = call.message.take().expect("a queued call has its request");
+                bytes += message.len();
+                messages.push(message);
             }
-            let message = call.message.take().expect("a queued call has its request");
-            bytes += message.len();
-            messages.push(message);
+            table.next_to_write += 1;
         }
-        table.next_to_write = table.next_number;
         messages
     }
 
@@ -209,7 +207,7 @@ impl Waiting {
     fn expire(&self, now: Instant) -> Option<Instant> {
         let mut table = self.lock();
         if table.earliest.is_some_and(|earliest| earliest <= now) {
-            for (_, call) in table.calls.extract_if(.., |_, call| call.deadline <= now) {
+            for (_, call) in table.calls.extract_if(|_, call| call.deadline <= now) {
                 call.finish(Err(Unanswered::Deadline));
             }
             table.earliest = table.calls.values().map(|call| call.deadline).min();
@@ -257,7 +255,10 @@ impl Drop for End {
     fn drop(&mut self) {
         let mut table = self.0.lock();
         table.ended = true;
-        for call in std::mem::take(&mut table.calls).into_values() {
+        let mut calls = Vec::from_iter(std::mem::take(&mut table.calls));
+        // The callers then repeat their requests in the same order.
+        calls.sort_unstable_by_key(|(number, _)| *number);
+        for (_, call) in calls {
             let is_queued = call.message.is_some();
             call.finish(Err(if is_queued { Unanswered::NotSent } else { Unanswered::Lost }));
         }

@@ -1,7 +1,8 @@
 //! Executes the calls that arrive on a lane, and sends their answers.
 //!
 //! The lane's task reads all requests that have arrived, starts them together, and sends all ready
-//! answers in one write. Linearizable gets that are read together share one read barrier.
+//! answers in one write. Linearizable gets that are read together share one read barrier, and
+//! proposals one [list](crate::proposal_list).
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -9,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, Either, OptionFuture, join_all};
+use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::support::own_disk::Answer;
-use quorate_replicator::{Backend, Consistency, Decision, GroupId, ProposeError, ShardKey};
+use quorate_replicator::{Backend, Consistency, Decision, Frame, GroupId, ProposeError, ShardKey};
 use quorate_services::state::Queries;
 use quorate_shard::answer_query;
 use quorate_shard::kv::{ReadOptions, Reads as _};
@@ -28,6 +29,7 @@ use crate::long_polls::{self, LongPolls};
 use crate::operator::Operator;
 use crate::problem_source::ProblemSource;
 use crate::proofs::{self, Proofs};
+use crate::proposal_list::{Answered, Capacity, ProposalList, weight};
 use crate::protocol::{self, Answers, Malformed, Request};
 use crate::{custom_machine, samples};
 
@@ -91,10 +93,8 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Returns the bytes to charge to the account. They count twice, because the node copies a
-    /// frame to add the principal's name.
     const fn weight(&self) -> usize {
-        2 * self.bytes as usize + 1024
+        weight(1, self.bytes as usize)
     }
 }
 
@@ -105,9 +105,6 @@ pub(crate) async fn next(receiver: &mut LaneReceiver) -> Result<Option<Call>, La
     let (number, within, request) = protocol::read_request(message)?;
     Ok(Some(Call { number, request, within, bytes }))
 }
-
-/// A call's shares of two budgets: the one for all clients, and that of its principal's account.
-type Capacity = (Share, Share);
 
 /// A linearizable get that needs only a read barrier.
 struct Get {
@@ -120,14 +117,13 @@ struct Get {
 /// The gets whose barrier has not begun, by group and timeout.
 type OpenGets = BTreeMap<(GroupId, Duration), Vec<Get>>;
 
-/// Work that runs concurrently with other work of its lane: a proposal `P`, or anything else.
-///
-/// Every job takes the memory of the largest, so only the most frequent kind is not boxed.
-type Job<'a, P> = Either<P, BoxFuture<'a, Finished<'a>>>;
+/// Work that runs concurrently with other work of its lane.
+type Job<'a> = BoxFuture<'a, Finished<'a>>;
 
 /// The result of a [`Job`].
 enum Finished<'a> {
     Proposed(u64, Result<Decision, ProposeError>),
+    Listed(Answered<'a>),
     Barrier(&'a AuthorizedReads, Vec<Get>, Barrier),
     /// The answers of gets that could not share their barrier after all.
     Separate(Vec<Vec<Bytes>>),
@@ -140,6 +136,7 @@ impl Finished<'_> {
         match self {
             Self::Barrier(_, gets, _) => gets.len(),
             Self::Separate(answers) => answers.len(),
+            Self::Listed(listed) => listed.answers.len(),
             Self::Proposed(..) | Self::Encoded(_) => 1,
         }
     }
@@ -168,7 +165,7 @@ impl Dispatcher {
         let reported = proofs::Lane::default();
         let polls = self.client.as_ref().map(|client| LongPolls::new(&client.reads));
         let mut running = FuturesUnordered::new();
-        let mut gets = OpenGets::new();
+        let (mut gets, mut list) = (OpenGets::new(), ProposalList::default());
         let mut answers = Answers::default();
         // The last request read, while it waits for capacity. Admitted calls keep running, and free
         // capacity.
@@ -191,23 +188,34 @@ impl Dispatcher {
                         continue;
                     };
                     unanswered += 1;
+                    if !list.accepts(call.within) {
+                        running.extend(self.propose(&mut list));
+                    }
+                    let Some(call) = self.enlist(call, &mut list) else { continue };
+                    // Proposals keep their order.
+                    running.extend(self.propose(&mut list));
                     let Some(capacity) = self.try_admit(&call) else {
                         waiting = Some(Box::pin(self.admit(call)));
                         continue;
                     };
                     (call, capacity)
                 }
-                Some(client) = ready(&self.client), if !gets.is_empty() => {
+                Some(client) = ready(&self.client), if !gets.is_empty() || !list.frames.is_empty() => {
+                    running.extend(self.propose(&mut list));
                     // A get that is read later needs a later barrier.
                     while let Some(((_, within), gets)) = gets.pop_first() {
-                        running.push(Job::Right(Self::barrier(&client.reads, gets, within).boxed()));
+                        running.push(Self::barrier(&client.reads, gets, within).boxed());
                     }
                     continue;
                 }
                 Some(finished) = running.next(), if !running.is_empty() => {
                     let mut next: Option<Finished<'_>> = Some(finished);
-                    while let Some(finished) = next {
+                    while let Some(mut finished) = next {
                         unanswered -= finished.calls();
+                        if let Finished::Listed(listed) = &mut finished {
+                            let rest = listed.rest.take();
+                            running.extend(rest.map(|it| it.next().map(Finished::Listed).boxed()));
+                        }
                         self.answer(finished, &mut answers, sender).await?;
                         // Once tokio's cooperative budget is used up, polling the remaining calls
                         // would make no progress.
@@ -223,6 +231,48 @@ impl Dispatcher {
             }
         }
         Ok(())
+    }
+
+    /// Adds a plain proposal to `list`, and returns any other call.
+    fn enlist(&self, call: Call, list: &mut ProposalList) -> Option<Call> {
+        match (call.request, &self.client) {
+            (Request::Propose(frame), Some(client))
+                if self.queries.is_none()
+                    && self.life.stage().admits(true)
+                    && list.try_cover(
+                        call.bytes as usize,
+                        &self.capacity,
+                        &client.account().requests,
+                    ) =>
+            {
+                list.push((call.number, call.bytes as usize), frame, call.within);
+                None
+            }
+            (request, _) => Some(Call { request, ..call }),
+        }
+    }
+
+    /// Empties `list`, and returns the job for its proposals.
+    fn propose(&self, list: &mut ProposalList) -> Option<Job<'_>> {
+        let (mut list, client) = (std::mem::take(list), self.client.as_ref()?);
+        if list.frames.len() > 1 {
+            return Some(list.propose(&*client.backend).map(Finished::Listed).boxed());
+        }
+        let (frame, (number, _)) = (list.frames.pop()?, list.calls.all[0]);
+        Some(Self::propose_one(client, (number, list.within), frame, list.calls.capacity))
+    }
+
+    fn propose_one(
+        client: &Authorizer,
+        (number, within): (u64, Duration),
+        frame: Frame,
+        capacity: Capacity,
+    ) -> Job<'_> {
+        let answer = move |decision| {
+            drop(capacity);
+            Finished::Proposed(number, decision)
+        };
+        client.backend.submit(frame, within).map(answer).boxed()
     }
 
     fn try_admit(&self, call: &Call) -> Option<Capacity> {
@@ -267,12 +317,12 @@ impl Dispatcher {
         gets: &mut OpenGets,
         lane: &'a proofs::Lane,
         polls: Option<&'a LongPolls<'_>>,
-    ) -> Option<Job<'a, impl Future<Output = Finished<'a>> + use<'a>>> {
+    ) -> Option<Job<'a>> {
         let request = match self.queries.as_ref().and(self.client.as_ref()) {
             Some(_) if custom_machine::reads_namespaces(&request) => {
                 let refusal =
                     protocol::answer(number, &Err::<(), _>(custom_machine::refused_read()));
-                return Some(Job::Right(ready(Finished::Encoded(refusal)).boxed()));
+                return Some(ready(Finished::Encoded(refusal)).boxed());
             }
             Some(_) => custom_machine::unmarked(request),
             None => request,
@@ -298,14 +348,11 @@ impl Dispatcher {
                 )
                 .await
             };
-            return Some(Job::Right(held.map(Finished::Encoded).boxed()));
+            return Some(held.map(Finished::Encoded).boxed());
         }
         match (request, self.client.as_ref().zip(polls)) {
             (Request::Propose(frame), Some((client, _))) => {
-                Some(Job::Left(client.backend.submit(frame, within).map(move |decision| {
-                    drop(capacity);
-                    Finished::Proposed(number, decision)
-                })))
+                Some(Self::propose_one(client, (number, within), frame, capacity))
             }
             (Request::Get { shard, key, options }, Some((client, _)))
                 if options.consistency == Consistency::Linearizable
@@ -322,7 +369,7 @@ impl Dispatcher {
             {
                 let answer = polls.answer(number, shard, &question, options.within(within));
                 let encoded = answer.map(move |it| protocol::answer(number, &it));
-                Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
+                Some(encoded.map(Finished::Encoded).boxed())
             }
             (Request::Samples { read, time }, client) => {
                 let encoded = Box::pin(self.sample(number, (time, within), *read, capacity, lane));
@@ -330,16 +377,16 @@ impl Dispatcher {
                     Some((client, _)) => client.account().by_turns(encoded).boxed(),
                     None => encoded,
                 };
-                Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
+                Some(encoded.map(Finished::Encoded).boxed())
             }
             // Proposals keep their order.
             (read, Some((client, _))) if !read.is_proposal() => {
                 let encoded = Box::pin(self.call(number, within, read, Some(capacity), lane));
-                Some(Job::Right(client.account().by_turns(encoded).map(Finished::Encoded).boxed()))
+                Some(client.account().by_turns(encoded).map(Finished::Encoded).boxed())
             }
             (other, _) => {
                 let encoded = self.call(number, within, other, Some(capacity), lane);
-                Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
+                Some(encoded.map(Finished::Encoded).boxed())
             }
         }
     }
@@ -372,6 +419,14 @@ impl Dispatcher {
     ) -> Result<(), LaneEnd> {
         match finished {
             Finished::Proposed(number, decision) => answers.push(number, &decision),
+            Finished::Listed(listed) => {
+                for (number, decision) in listed.answers {
+                    answers.push(number, &decision);
+                    if let Some(write) = full_write(answers) {
+                        self.send(sender, write).await?;
+                    }
+                }
+            }
             Finished::Separate(separate) => answers.extend(separate.concat()),
             Finished::Encoded(messages) => answers.extend(messages),
             Finished::Barrier(reads, gets, barrier) => {

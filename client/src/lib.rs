@@ -52,6 +52,7 @@ mod operator;
 mod problem_source;
 mod proof_error;
 mod proofs;
+mod proposal_list;
 mod protocol;
 mod reads;
 mod refusals;

@@ -9,8 +9,8 @@ use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
-    Accepted, AdminError, Backend, BackupSourceError, Consistency, Cursor, GroupId, Handler,
-    HandlerError, Health, NodeId, ReadError, Scope, Status,
+    Accepted, AdminError, Backend, BackupSourceError, Capabilities, Consistency, Cursor, GroupId,
+    Handler, HandlerError, Health, NodeId, ReadError, Scope, Status,
 };
 use quorate_services::state::Queries;
 use quorate_shard::access::DefaultRules;
@@ -73,6 +73,8 @@ pub struct Service {
     /// The remaining byte budget for requests in flight.
     capacity: OnceLock<Budget>,
     request_bytes_total: usize,
+    /// Kept, because a status takes time for each group, and every new client asks for these.
+    capabilities: OnceLock<Option<Capabilities>>,
     life: LifeCycle,
     operators: Vec<String>,
 }
@@ -99,6 +101,7 @@ impl Service {
             guard: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
             capacity: OnceLock::new(),
+            capabilities: OnceLock::new(),
             request_bytes_total: REQUEST_BYTES_TOTAL,
         }
     }
@@ -159,7 +162,9 @@ impl Service {
             let answer = match call.request {
                 // A client needs this to connect, so it waits for neither a stage nor capacity.
                 Request::Capabilities => {
-                    protocol::answer(call.number, &self.backend.status().capabilities)
+                    let stated =
+                        self.capabilities.get_or_init(|| self.backend.status().capabilities);
+                    protocol::answer(call.number, stated)
                 }
                 Request::HasOperators => protocol::answer(call.number, &!self.operators.is_empty()),
                 _ if self.life.stage().admits(false) => return Ok(Some(call)),

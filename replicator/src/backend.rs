@@ -8,6 +8,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use futures_util::stream::{BoxStream, FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _};
 
 use crate::admin::Unsupported;
 use crate::limits::{GROUPS_MAX, SYSTEM_ORG};
@@ -16,6 +18,23 @@ use crate::{
     GroupStatus, Handler, Health, Position, ProposeError, ReadError, Reply, Scope, ShardKey,
     Signer, Status, SubscribeError, Subscription,
 };
+
+/// The results of [`Backend::propose_each`]. An item has the results that are ready, each with the
+/// index of its frame. The stream ends once each frame has had one.
+pub type Proposals<'a> = BoxStream<'a, Vec<(usize, Result<Decision, ProposeError>)>>;
+
+/// Implements [`Backend::propose_each`] with one call for each frame.
+pub fn propose_separately<B: Backend + ?Sized>(
+    backend: &B,
+    frames: Vec<Frame>,
+    within: Duration,
+) -> Proposals<'_> {
+    let count = frames.len().max(1);
+    let propose = |(index, frame)| backend.propose(frame, within).map(move |it| (index, it));
+    FuturesUnordered::from_iter(frames.into_iter().enumerate().map(propose))
+        .ready_chunks(count)
+        .boxed()
+}
 
 /// A node or a client that decides numbered frames, applies them, and notifies subscribers.
 ///
@@ -75,6 +94,15 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         frames: Vec<Frame>,
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError>;
+
+    /// Proposes frames as concurrent calls of [`propose`](Self::propose) would, at less cost for
+    /// each. They are admitted and answered separately, so that none waits for another.
+    ///
+    /// The frames may be proposed before the stream is polled. Dropping it leaves the outcomes
+    /// unknown that it has not yielded.
+    fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
+        propose_separately(self, frames, within)
+    }
 
     /// Returns the outcome of an earlier frame.
     ///

@@ -57,7 +57,7 @@ mod transport;
 pub use bytes::Bytes;
 
 pub use admin::Admin;
-pub use backend::{Backend, BackendExt};
+pub use backend::{Backend, BackendExt, Proposals, propose_separately};
 pub use backup::{
     BackupCheckpoint, BackupChunk, BackupGroup, BackupHead, BackupOrigin, BackupPart,
     BackupRequest, BackupSource, BackupSourceError,

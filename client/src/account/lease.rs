@@ -33,6 +33,11 @@ impl Lease {
         })
     }
 
+    /// Returns whether [`take_renewal`](Self::take_renewal) would return `true`.
+    pub(crate) fn needs_renewal(&self) -> bool {
+        self.times().as_ref().is_none_or(|times| times.renew_at <= Instant::now())
+    }
+
     /// Extends the lease after a read barrier has passed. `began` is when the barrier started.
     pub(crate) fn renew(&self, began: Instant) {
         let (mut times, ends_at) = (self.times(), began + WRITE_LEASE);

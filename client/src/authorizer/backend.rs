@@ -14,8 +14,8 @@ use quorate_replicator::{
     Admin, AdminError, Backend, BackendExt as _, BackupRequest, BackupSource, BackupSourceError,
     CloseError, Consistency, Cursor, DecidedBatch, Decision, ErrorKind, EventStream, Frame,
     FrameId, GroupId, Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position,
-    ProposeError, ReadError, Reply, Resource, Scope, ShardKey, Signer, Status, SubscribeError,
-    Subscription,
+    Proposals, ProposeError, ReadError, Reply, Resource, Scope, ShardKey, Signer, Status,
+    SubscribeError, Subscription, propose_separately,
 };
 use quorate_shard::ShardsInternals as _;
 use quorate_shard::access::{Caller, Right};
@@ -197,6 +197,22 @@ impl Backend for AuthorizedBackend {
                 None => Ok(vec![Decision::Timeout; frames.len()]),
             },
         }
+    }
+
+    fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
+        let account = &self.rights.account;
+        let may_go = !account.lease.needs_renewal() && !account.pace.has_debt();
+        let mut bytes = weight(&frames);
+        // Otherwise only some of the frames may have to wait.
+        let Some(mut share) = may_go.then(|| account.proposals.try_take(bytes)).flatten() else {
+            return propose_separately(self, frames, within);
+        };
+        let weights = Vec::from_iter(frames.chunks(1).map(weight));
+        let release = move |results: &Vec<(usize, _)>| {
+            bytes -= results.iter().map(|(index, _)| weights[*index]).sum::<usize>();
+            share.shrink_to(bytes);
+        };
+        self.caller.propose_each(frames, within).inspect(release).boxed()
     }
 
     async fn decision(

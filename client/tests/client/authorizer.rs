@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use quorate_client::{Authorizer, Client, ClientConfig};
 use quorate_conformance::until_async;
 use quorate_replicator::{
@@ -120,6 +121,31 @@ async fn listings(client: &Client) -> Vec<String> {
         pages.push(format!("{names:?} {:?}", page.next));
     }
     pages
+}
+
+/// The node proposes the writes that it reads together as one list.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_writes_are_each_allowed_or_denied() {
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
+    let root = served.client_named(ROOT, patient(), &[0]).await;
+    grant(root.kv(), "ann", "acme/open", &[Right::Write]).await;
+    let ann = served.client_named("ann", patient(), &[0]).await;
+    let mut revisions = vec![put(ann.kv(), "acme/open").await.revision];
+    let write = async |number: usize| {
+        let (name, value) = (["acme/closed", "acme/open", "acme/open"][number % 3], [7; 2000]);
+        let options = PutOptions::default().within(WITHIN * (1 + number as u32 / 100));
+        ann.kv().put(&shard(name), b"key", &value, options).await
+    };
+    for (number, result) in join_all((0..600).map(write)).await.into_iter().enumerate() {
+        match number % 3 {
+            0 => assert!(result.unwrap_err().denial().is_some()),
+            _ => revisions.push(result.unwrap().revision),
+        }
+    }
+    revisions.sort_unstable();
+    assert_eq!(revisions, Vec::from_iter(1..=401));
+    tokio::join!(root.close(), ann.close());
+    served.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

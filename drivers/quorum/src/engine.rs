@@ -139,9 +139,9 @@ impl Engine for QuorumEngine {
                 self.catch_up.on_sealed(index, seal, view, log, keys, out);
             }
             Input::SnapshotStaged { index, mark, seal, head, .. } => {
-                if let Some(verified) =
-                    seal.and_then(|seal| self.catch_up.on_snapshot(index, &mark, &seal, &head, view, keys))
-                {
+                if let Some(verified) = seal.and_then(|seal| {
+                    self.catch_up.on_snapshot(index, &mark, &seal, &head, view, keys)
+                }) {
                     self.install_snapshot(verified, mark, out);
                 }
             }

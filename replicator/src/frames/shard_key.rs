@@ -98,6 +98,11 @@ fn check_names(org: &str, namespace: &str) -> Result<u16, NameError> {
 
 /// Validates one name. `part` labels it in the error.
 fn check(part: &'static str, name: &str, bytes_max: usize) -> Result<(), NameError> {
+    // Every node parses the names in each batch, and nearly all are this plain.
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    if (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_plain) {
+        return Ok(());
+    }
     // Application rules may hash the texts of `NameError`, so they must not change.
     let problem = if name.is_empty() {
         "is empty".into()

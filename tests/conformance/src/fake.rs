@@ -37,8 +37,8 @@ use quorate_replicator::{
     Admin, AdminError, Backend, BackupRequest, BackupSource, BackupSourceError, CloseError,
     Consistency, Cursor, DecidedBatch, Decision, Durability, ErrorKind, Event, EventStream, Frame,
     FrameId, GroupId, Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position,
-    Proposal, ProposeError, ReadError, Replicator, Reply, Scope, Session, SessionError, ShardKey,
-    Signer, Status, SubscribeError, Subscription,
+    Proposal, Proposals, ProposeError, ReadError, Replicator, Reply, Scope, Session, SessionError,
+    ShardKey, Signer, Status, SubscribeError, Subscription, propose_separately,
 };
 
 /// A [`Replicator`] and [`Backend`] that responds as its [`Script`] specifies.
@@ -252,6 +252,10 @@ impl<S: Script> Backend for FakeReplicator<S> {
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
         self.script.propose_many(frames, within).await
+    }
+
+    fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
+        propose_separately(self, frames, within)
     }
 
     async fn decision(

@@ -36,9 +36,9 @@ pub use proposals::{
     a_late_frame_is_rejected_as_expired, a_long_reply_is_forgotten, a_reused_id_is_rejected,
     accepted_means_applied, concurrent_proposers_share_one_order,
     frame_of_an_ended_session_is_refused, frame_that_settles_itself_is_refused,
-    frames_of_one_call_keep_their_order, payload_on_a_session_serial_is_refused,
-    retried_frame_is_applied_once, stalled_proposal_times_out_by_its_deadline,
-    unsettled_serials_are_bounded,
+    frames_of_one_call_keep_their_order, independent_frames_are_answered_separately,
+    payload_on_a_session_serial_is_refused, retried_frame_is_applied_once,
+    stalled_proposal_times_out_by_its_deadline, unsettled_serials_are_bounded,
 };
 pub use reads::{
     barrier_covers_every_acknowledged_frame, decision_query_returns_the_original_answer,
@@ -77,6 +77,7 @@ crate::cases::cases! {
         frame_that_settles_itself_is_refused,
         frames_of_one_call_keep_their_order,
         a_batch_too_large_is_refused_whole,
+        independent_frames_are_answered_separately,
         stalled_proposal_times_out_by_its_deadline,
         decision_query_returns_the_original_answer,
         barrier_covers_every_acknowledged_frame,

@@ -2,6 +2,7 @@
 
 mod history_id;
 mod propose;
+mod propose_list;
 mod release;
 mod subscribe;
 
@@ -19,8 +20,8 @@ use quorate_replicator::{
     Admin, AdminError, Backend, BackendExt as _, BackupRequest, BackupSource, BackupSourceError,
     Capabilities, Capability, Clock, CloseError, Consistency, Cursor, DecidedBatch, Decision,
     Durability, EventStream, Frame, FrameId, FrameRole, GroupId, GroupStatus, Handler, Health,
-    HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Resource,
-    Route, Scope, ShardKey, Signer, Status, SubscribeError, Subscription, Transport,
+    HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, Proposals, ProposeError, ReadError,
+    Resource, Route, Scope, ShardKey, Signer, Status, SubscribeError, Subscription, Transport,
     routed_barrier,
 };
 use quorate_storage::{CheckpointStore, Disk, LogReader};
@@ -36,7 +37,7 @@ use crate::peers::snapshots::Snapshots;
 use crate::threads::command::{Command, ForGroup, Proposed};
 use crate::threads::inbox::NotQueued;
 use crate::threads::shared::{BLOCKED_AFTER, Shared};
-use crate::threads::waiters::{AdminAnswer, Timed};
+use crate::threads::waiters::{AdminAnswer, FrameCaller, FrameChannel, Timed};
 use crate::threads::watchdog::Watchdog;
 
 /// How many groups change their members at the same time.
@@ -210,13 +211,17 @@ impl Backend for HostNode {
         self.propose_frames(frames, within).await
     }
 
+    fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
+        self.propose_list(frames, within)
+    }
+
     fn end_session(&self, mut close: Frame) {
         let Ok(group) = self.readable(self.group(&close.shard)) else { return };
         let is_close = close.role() == FrameRole::CloseSession && self.routing.admits(&close);
         close.shard.clear_address();
         if is_close && self.admits(group, std::slice::from_ref(&close)).is_ok() {
             let (began, deadline) = self.begin_call(END_SESSION_TIMEOUT);
-            let responder = Timed { sender: oneshot::channel().0, began };
+            let responder = FrameCaller { to: FrameChannel::Own(oneshot::channel().0), began };
             let propose =
                 ForGroup::Propose(Proposed::One(HashedFrame::lazy(close), responder), deadline);
             // A destructor runs no round, because its thread may hold any lock.

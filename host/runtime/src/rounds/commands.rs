@@ -35,10 +35,11 @@ impl Rounds {
             time.finished(&command);
         }
         match command {
-            Command::Group(group, ForGroup::Propose(proposed, deadline))
-                if self.fitness.is_full() =>
-            {
-                self.hold(now, vec![(group, proposed)], deadline);
+            Command::Group(group, ForGroup::Propose(proposed, deadline)) => {
+                self.propose(now, group, proposed, deadline);
+            }
+            Command::ProposeEach(parts, deadline) => {
+                parts.into_iter().for_each(|(group, it)| self.propose(now, group, it, deadline));
             }
             Command::Group(group, command) => {
                 self.schedule.wake(group);
@@ -126,6 +127,16 @@ impl Rounds {
                 self.begin_close(now);
             }
         }
+    }
+
+    #[inline]
+    fn propose(&mut self, now: Duration, group: usize, proposed: Proposed, deadline: Duration) {
+        if self.fitness.is_full() {
+            return self.hold(now, vec![(group, proposed)], deadline);
+        }
+        self.schedule.wake(group);
+        self.meter.proposal(proposed.began());
+        self.groups[group].propose(proposed, deadline);
     }
 
     fn hold(&mut self, now: Duration, parts: Vec<(usize, Proposed)>, deadline: Duration) {

@@ -179,7 +179,7 @@ impl GroupSlot {
 pub(crate) fn send(answer: Answer<Waiters>) -> Option<(SubscriptionId, Option<Recipient>)> {
     // A send fails only if the caller has stopped waiting. The frame's decision still stands.
     match answer {
-        Answer::Propose(responder, answer) => drop(responder.send(answer)),
+        Answer::Propose(responder, answer) => responder.send(answer),
         Answer::ProposeMany(responder, answer) => drop(responder.send(answer)),
         Answer::Read(responder, answer) => drop(responder.send(answer)),
         Answer::Decision(responder, answer) => drop(responder.send(answer)),

@@ -45,20 +45,22 @@ impl Meter {
         self.jobs.insert(group, now);
     }
 
+    /// Observes a proposal whose call `began` then.
+    #[inline]
+    pub(crate) fn proposal(&mut self, began: Duration) {
+        self.first_proposal.get_or_insert(began);
+    }
+
     /// Observes a command of the round that began at `now`.
     #[inline]
     pub(crate) fn command(&mut self, now: Duration, group: usize, command: &ForGroup) {
-        let began = match command {
-            ForGroup::Propose(proposed, _) => proposed.began(),
-            ForGroup::Checkpointed(..)
-            | ForGroup::ExportFailed(_)
-            | ForGroup::Snapshot(_)
-            | ForGroup::Installed(_) => {
-                return self.background_work(now, group, command);
-            }
-            _ => return,
-        };
-        self.first_proposal.get_or_insert(began);
+        if let ForGroup::Checkpointed(..)
+        | ForGroup::ExportFailed(_)
+        | ForGroup::Snapshot(_)
+        | ForGroup::Installed(_) = command
+        {
+            self.background_work(now, group, command);
+        }
     }
 
     #[cold]

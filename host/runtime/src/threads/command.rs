@@ -21,7 +21,8 @@ use crate::fitness::DiskCondition;
 use crate::peers::snapshots::SnapshotReport;
 use crate::threads::parked::ParkedCall;
 use crate::threads::waiters::{
-    AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber, Timed,
+    AdminAnswer, DecisionAnswer, FrameCaller, ProposeAnswer, ProposeManyAnswer, ReadAnswer,
+    Subscriber, Timed,
 };
 use crate::threads::work_error::WorkError;
 
@@ -32,6 +33,8 @@ pub(crate) enum Command {
     Group(usize, ForGroup),
     /// Frames for several groups. Either all of them are admitted or none.
     ProposeSpread(Vec<(usize, Proposed)>, Duration),
+    /// Frames that are admitted separately, each with the index of its group.
+    ProposeEach(Vec<(usize, Proposed)>, Duration),
     /// A proposal that waits for the end of a move.
     Park(ParkedCall),
     /// A packet from a peer, and the permit that counts it against the channel's queue limit.
@@ -72,7 +75,7 @@ impl Command {
             ) => {
                 drop(responder.send(Err(AdminError::Closed)));
             }
-            Self::ProposeSpread(parts, _) => {
+            Self::ProposeSpread(parts, _) | Self::ProposeEach(parts, _) => {
                 parts.into_iter().for_each(|(_, part)| part.answer(Err(closed.clone())));
             }
             _ => {}
@@ -117,7 +120,7 @@ pub(crate) enum ForGroup {
 /// The frames of one call for one group, and where their decisions go.
 #[derive(Debug)]
 pub(crate) enum Proposed {
-    One(HashedFrame, Timed<ProposeAnswer>),
+    One(HashedFrame, FrameCaller),
     Many(Vec<HashedFrame>, Timed<ProposeManyAnswer>),
 }
 
@@ -139,7 +142,7 @@ impl Proposed {
     /// Returns whether the caller has stopped waiting.
     pub(crate) fn is_abandoned(&self) -> bool {
         match self {
-            Self::One(_, responder) => responder.sender.is_closed(),
+            Self::One(_, responder) => responder.is_gone(),
             Self::Many(_, responder) => responder.sender.is_closed(),
         }
     }
@@ -148,7 +151,7 @@ impl Proposed {
     pub(crate) fn answer(self, answer: ProposeAnswer) {
         // A send fails only if the caller has stopped waiting.
         match self {
-            Self::One(_, responder) => drop(responder.send(answer)),
+            Self::One(_, responder) => responder.send(answer),
             Self::Many(frames, responder) => {
                 drop(responder.send(answer.map(|it| vec![it; frames.len()])));
             }

@@ -15,7 +15,7 @@ use crate::calls::subscription_control::Control;
 pub(crate) struct Waiters;
 
 impl Responders for Waiters {
-    type Propose = Timed<ProposeAnswer>;
+    type Propose = FrameCaller;
     type ProposeMany = Timed<ProposeManyAnswer>;
     type Read = Timed<ReadAnswer>;
     type Decision = oneshot::Sender<DecisionAnswer>;
@@ -35,6 +35,43 @@ impl<T> Timed<T> {
     /// Sends the answer, or returns it if the caller has stopped waiting.
     pub(crate) fn send(self, answer: T) -> Result<(), T> {
         self.sender.send(answer)
+    }
+}
+
+/// Where the answer to one frame goes.
+#[derive(Debug)]
+pub(crate) struct FrameCaller {
+    pub(crate) to: FrameChannel,
+    /// As [`Timed::began`].
+    pub(crate) began: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) enum FrameChannel {
+    Own(oneshot::Sender<ProposeAnswer>),
+    /// The channel of a list of independent frames, and the index of this one.
+    Shared(ListSender, usize),
+}
+
+/// Each frame sends once, so the channel needs no bound.
+pub(crate) type ListSender = mpsc::UnboundedSender<(usize, ProposeAnswer)>;
+
+impl FrameCaller {
+    /// Sends the answer, unless the caller has stopped waiting.
+    #[inline]
+    pub(crate) fn send(self, answer: ProposeAnswer) {
+        match self.to {
+            FrameChannel::Own(sender) => drop(sender.send(answer)),
+            FrameChannel::Shared(sender, index) => drop(sender.send((index, answer))),
+        }
+    }
+
+    /// Returns whether the caller has stopped waiting.
+    pub(crate) fn is_gone(&self) -> bool {
+        match &self.to {
+            FrameChannel::Own(sender) => sender.is_closed(),
+            FrameChannel::Shared(sender, _) => sender.is_closed(),
+        }
     }
 }
 

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_replicator::Clock;
-use tokio::sync::oneshot::{self, error::RecvError};
 
 use crate::threads::command::Command;
 use crate::threads::inbox::Inbox;
@@ -68,11 +67,7 @@ impl Watchdog {
     }
 
     /// Waits for `answer`. Resolves to `None` if a round blocks when `deadline` has passed.
-    pub(crate) const fn wait<T>(
-        &self,
-        answer: oneshot::Receiver<T>,
-        deadline: Duration,
-    ) -> Waiting<'_, T> {
+    pub(crate) const fn wait<F>(&self, answer: F, deadline: Duration) -> Waiting<'_, F> {
         Waiting { watchdog: self, answer, deadline, slot: None }
     }
 
@@ -118,16 +113,16 @@ impl WatchdogState {
 
 /// The future of [`Watchdog::wait`].
 #[derive(Debug)]
-pub(crate) struct Waiting<'a, T> {
+pub(crate) struct Waiting<'a, F> {
     watchdog: &'a Watchdog,
-    answer: oneshot::Receiver<T>,
+    answer: F,
     deadline: Duration,
     /// `None` for a call whose own round has answered it.
     slot: Option<usize>,
 }
 
-impl<T> Future for Waiting<'_, T> {
-    type Output = Option<Result<T, RecvError>>;
+impl<F: Future + Unpin> Future for Waiting<'_, F> {
+    type Output = Option<F::Output>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         if let Poll::Ready(answer) = Pin::new(&mut self.answer).poll(context) {
@@ -143,7 +138,7 @@ impl<T> Future for Waiting<'_, T> {
     }
 }
 
-impl<T> Drop for Waiting<'_, T> {
+impl<F> Drop for Waiting<'_, F> {
     fn drop(&mut self) {
         if let Some(slot) = self.slot {
             let mut state = self.watchdog.state.lock();

@@ -1,18 +1,19 @@
 //! Calls and subscriptions that span several groups of one node.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::StreamExt as _;
 use quorate_conformance::until;
 use quorate_driver_api::{Engine, EngineDriver, Opening, Output};
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Accepted, Backend, Bytes, Capabilities, Cursor, Decision, Driver, Frame, FrameId, GroupId,
-    Handler, HandlerError, Position, ProposeError, Resource, Scope, SessionId, ShardKey,
-    SubscribeError,
+    Accepted, Backend, Batch, Bytes, Capabilities, CheckpointPairs, CheckpointReader, Cursor,
+    Decision, Driver, Frame, FrameId, GroupId, Handler, HandlerError, Outcomes, Position,
+    ProposeError, Resource, RestoreError, Scope, SessionId, ShardKey, StateMachine, SubscribeError,
 };
 use tokio::sync::Notify;
 
@@ -63,6 +64,51 @@ async fn whole_call_is_refused_if_one_group_is_overloaded() {
     assert_eq!(refused, Err(ProposeError::Overloaded { resource: Resource::Unsettled, limit }));
     let id = FrameId { session: SESSION, serial: limit + 1 };
     assert_eq!(node.decision(&shards[0], id, LONG).await, Ok(Decision::Undecided));
+    node.close().await.unwrap();
+}
+
+/// A counter whose second group waits for a message before each batch with frames.
+#[derive(Debug)]
+struct SlowSecondGroup(Counter, Option<Mutex<mpsc::Receiver<()>>>);
+
+impl StateMachine for SlowSecondGroup {
+    fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        if let Some(gate) = self.1.as_ref().filter(|_| !batch.frames.is_empty()) {
+            let _ = gate.lock().unwrap().recv();
+        }
+        self.0.apply(batch, outcomes);
+    }
+
+    fn begin_checkpoint(&mut self) -> CheckpointPairs {
+        self.0.begin_checkpoint()
+    }
+
+    fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
+        self.0.restore(reader)
+    }
+
+    fn sibling(&mut self, _: GroupId) -> Option<Box<dyn StateMachine>> {
+        Some(Box::new(Self(Counter::default(), self.1.take())))
+    }
+}
+
+/// A client's lane proposes such lists, which may hold the renewal of a lock.
+#[tokio::test]
+async fn independent_frame_does_not_wait_for_a_slow_group() {
+    let ((pass, gate), mut config) = (mpsc::channel(), HostConfig::default());
+    config.groups = 2;
+    let machine = SlowSecondGroup(Counter::default(), Some(Mutex::new(gate)));
+    let node = open_single(Local, Storage::Memory, config, machine).await;
+    let [fast, slow] = shards("org");
+    for shard in [&fast, &slow] {
+        let _ = node.propose(Frame::open_session(SESSION, shard.clone()), LONG).await.unwrap();
+    }
+    let mut results = node.propose_each(vec![frame(&slow, 1), frame(&fast, 2)], LONG);
+    assert!(matches!(results.next().await.unwrap()[..], [(1, Ok(Decision::Accept(_)))]));
+    let late = node.propose_each(vec![frame(&slow, 3); 2], Duration::from_millis(10));
+    assert_eq!(late.concat().await, [0, 1].map(|index| (index, Ok(Decision::Timeout))));
+    drop(pass);
+    assert!(matches!(results.concat().await[..], [(0, Ok(Decision::Accept(_)))]));
     node.close().await.unwrap();
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use quorate_replicator::limits::{
     FRAME_BYTES_MAX, PROPOSE_MANY_MAX, REPLY_KEPT_BYTES_MAX, SESSION_UNSETTLED_MAX,
 };
@@ -479,6 +480,35 @@ pub async fn frames_of_one_call_keep_their_order<F: ReplicatorFactory>(factory: 
             }
         }
     }
+    fixture.close().await;
+}
+
+/// Independent frames each get the result that a call of their own would get.
+pub async fn independent_frames_are_answered_separately<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("independent_frames_are_answered_separately", factory).await;
+    let session = fixture.session().await;
+    let frame = |serial, payload: &'static str| fixture.frame(session, serial, payload);
+    let earlier = fixture.accept(0, frame(1, "earlier")).await;
+    let frames = vec![
+        frame(2, "good"),
+        Frame { settled: 9, ..frame(3, "invalid") },
+        frame(1, "earlier"),
+        fixture.frame(SessionId::new([0xee; 16]), 1, "of no session"),
+        frame(4, "good"),
+    ];
+    let mut results = fixture.node(0).propose_each(frames, WAIT).concat().await;
+    results.sort_by_key(|(index, _)| *index);
+    let fits = matches!(
+        &results[..],
+        [
+            (0, Ok(Decision::Accept(_))),
+            (1, Err(ProposeError::Invalid { .. })),
+            (2, Ok(Decision::Accept(repeated))),
+            (3, Err(ProposeError::SessionEnded)),
+            (4, Ok(Decision::Accept(_))),
+        ] if repeated.position == earlier.position
+    );
+    assert!(fits, "{}: each frame has its own result; got: {results:?}", fixture.case);
     fixture.close().await;
 }
 

@@ -13,7 +13,7 @@ use super::HostNode;
 use crate::threads::command::{Command, ForGroup, Proposed};
 use crate::threads::inbox::NotQueued;
 use crate::threads::parked::ParkedCall;
-use crate::threads::waiters::{ProposeManyAnswer, Timed};
+use crate::threads::waiters::{FrameCaller, FrameChannel, ProposeManyAnswer, Timed};
 
 impl HostNode {
     pub(super) async fn propose_frame(
@@ -35,10 +35,8 @@ impl HostNode {
         self.admits(group, std::slice::from_ref(&frame))?;
         let answer = self.enqueue(group, |sender| {
             // Hash a large frame on the caller's thread too.
-            ForGroup::Propose(
-                Proposed::One(HashedFrame::lazy(frame), Timed { sender, began }),
-                deadline,
-            )
+            let caller = FrameCaller { to: FrameChannel::Own(sender), began };
+            ForGroup::Propose(Proposed::One(HashedFrame::lazy(frame), caller), deadline)
         });
         let answer = answer.map_err(|refused| self.propose_refused(refused))?;
         let Some(answer) = self.watchdog.wait(answer, deadline).await else {
@@ -83,7 +81,7 @@ impl HostNode {
 
     /// Returns whether a frame needs [`await_move`](Self::await_move) before it is proposed.
     #[inline]
-    fn meets_move(&self, frame: &Frame) -> bool {
+    pub(super) fn meets_move(&self, frame: &Frame) -> bool {
         frame.shard.address().is_some() || self.routing.must_wait(frame)
     }
 
@@ -125,7 +123,7 @@ impl HostNode {
         Ok(true)
     }
 
-    fn propose_refused(&self, refused: NotQueued) -> ProposeError {
+    pub(super) fn propose_refused(&self, refused: NotQueued) -> ProposeError {
         self.shared.status_cache().metrics.proposals_failed += 1;
         match refused {
             NotQueued::Full => ProposeError::Overloaded {

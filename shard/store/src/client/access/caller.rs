@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use std::{io, slice};
 
 use async_trait::async_trait;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::{
     Admin, Backend, CloseError, Consistency, Cursor, Decision, ErrorKind, Frame, FrameId,
-    FrameRole, GroupId, Handler, Health, Position, ProposeError, ReadError, Rejection, Reply,
-    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    FrameRole, GroupId, Handler, Health, Position, Proposals, ProposeError, ReadError, Rejection,
+    Reply, Scope, ShardKey, Signer, Status, SubscribeError, Subscription, propose_separately,
 };
 
 use super::subscriber::Subscriber;
@@ -52,6 +54,11 @@ impl From<Failure> for ProposeError {
             Failure::Other(error) => error,
         }
     }
+}
+
+/// Returns whether an outcome may be due to a change of the policy.
+const fn is_doubtful(outcome: &Result<Decision, Failure>) -> bool {
+    matches!(outcome, Err(Failure::Denied(_)) | Ok(Decision::Reject(Rejection::IdReused)))
 }
 
 /// A node's backend, as one authenticated principal may use it.
@@ -122,7 +129,7 @@ impl Caller {
         async move {
             let started = self.now();
             let outcome = self.propose_once(&frame, within).await;
-            if !matches!(outcome, Err(Failure::Denied(_)) | Ok(REUSED)) {
+            if !is_doubtful(&outcome) {
                 return Ok(outcome?);
             }
             // The rare steps are boxed, so that this future stays small.
@@ -332,6 +339,28 @@ impl Backend for Caller {
             }
         }
         Ok(decisions)
+    }
+
+    fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
+        let Ok(prepared) = frames.iter().map(|frame| self.prepare(frame)).collect() else {
+            return propose_separately(self, frames, within);
+        };
+        let (started, mut frames) = (self.now(), Vec::from_iter(frames.into_iter().map(Some)));
+        let sort = move |results: Vec<(usize, Result<Decision, ProposeError>)>| {
+            let (mut done, doubtful) = (Vec::with_capacity(results.len()), FuturesUnordered::new());
+            for (index, result) in results {
+                let (frame, outcome) = (frames[index].take(), result.map_err(Failure::from));
+                match frame.filter(|_| is_doubtful(&outcome)) {
+                    None => done.push((index, outcome.map_err(ProposeError::from))),
+                    Some(frame) => {
+                        let result = self.reconsider(frame, outcome, started, within);
+                        doubtful.push(result.map(move |result| vec![(index, result)]).boxed());
+                    }
+                }
+            }
+            stream::iter([done]).chain(doubtful)
+        };
+        self.backend.propose_each(prepared, within).flat_map_unordered(None, sort).boxed()
     }
 
     async fn decision(
