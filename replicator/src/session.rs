@@ -290,7 +290,9 @@ impl Session {
         let this_try = Try::begin(ticket);
         this_try.address(frame);
         if this_try.start.needs_opening {
-            let opened = self.open(frame, &this_try, deadline).await;
+            let opened = self
+                .open(&ticket.pool, frame, (this_try.group, this_try.signer.as_deref()), deadline)
+                .await;
             if opened != Ok(true) {
                 this_try.end(false);
                 return opened.map(|_| Decision::Timeout);
@@ -342,12 +344,11 @@ impl Session {
     /// Opens the session of `frame` in its group. Returns false on a timeout.
     async fn open(
         &self,
+        pool: &Mutex<Pool>,
         frame: &Frame,
-        this_try: &Try<'_>,
+        (group, signer): (GroupId, Option<&Signer>),
         deadline: Instant,
     ) -> Result<bool, ProposeError> {
-        let (pool, group) = (&*this_try.ticket.pool, this_try.group);
-        let signer = this_try.signer.as_deref();
         loop {
             let open = match signer {
                 Some(signer) => {

@@ -89,6 +89,18 @@ impl Ticket {
         Self { pool, state: Mutex::new(state) }
     }
 
+    /// Takes over the id of a frame for `group`, which `pool` has assigned without a ticket.
+    pub(super) fn adopt(
+        pool: &Arc<Mutex<Pool>>,
+        group: GroupId,
+        id: FrameId,
+        submitted: bool,
+    ) -> Self {
+        let signer = pool.lock().signer(id.session);
+        let state = TicketState { id, group, is_redirected: false, signer, running: 0, submitted };
+        Self { pool: Arc::clone(pool), state: Mutex::new(state) }
+    }
+
     /// Replaces the id `rejected` with one in `group`, to which `shard` has moved.
     pub(super) fn redirect(&self, rejected: FrameId, shard: &ShardKey, group: GroupId) {
         let mut state = self.state.lock();
@@ -97,19 +109,9 @@ impl Ticket {
             return;
         }
         let mut pool = self.pool.lock();
-        pool.set(state.group, rejected, SerialState::Finished);
-        pool.record_move(shard, group);
-        (state.id, state.signer) = pool.assign(group);
+        (state.id, state.signer) = pool.follow_move((state.group, rejected), shard, group);
         // The rejection is final, so no earlier proposal can still be applied.
         (state.group, state.is_redirected, state.submitted) = (group, true, false);
-    }
-
-    pub(super) fn id(&self) -> FrameId {
-        self.state.lock().id
-    }
-
-    pub(super) fn group(&self) -> GroupId {
-        self.state.lock().group
     }
 
     pub(super) fn may_commit(&self) -> bool {
@@ -148,7 +150,7 @@ impl fmt::Debug for Ticket {
 
 /// One call of the backend for an attempt. While it exists, the attempt keeps its id.
 pub(super) struct Try<'a> {
-    pub(super) ticket: &'a Arc<Ticket>,
+    ticket: &'a Arc<Ticket>,
     id: FrameId,
     pub(super) group: GroupId,
     is_redirected: bool,

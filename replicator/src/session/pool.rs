@@ -71,11 +71,20 @@ impl Pool {
         self.moves.get(shard).copied()
     }
 
-    pub(super) fn record_move(&mut self, shard: &ShardKey, group: GroupId) {
+    /// Settles an id that its group has rejected, because `shard` has moved to `group`. Then
+    /// [assigns](Self::assign) one there.
+    pub(super) fn follow_move(
+        &mut self,
+        (old_group, rejected): (GroupId, FrameId),
+        shard: &ShardKey,
+        group: GroupId,
+    ) -> (FrameId, Option<Arc<Signer>>) {
+        self.set(old_group, rejected, SerialState::Finished);
         if self.moves.len() == MOVES_MAX {
             self.moves.clear();
         }
         self.moves.insert(shard.clone(), group);
+        self.assign(group)
     }
 
     /// Returns a new frame id for `group`, and the signer of its session.
@@ -104,6 +113,10 @@ impl Pool {
         }
         sessions.push(PooledSession::new(&*self.backend)?);
         Ok(sessions.len() - 1)
+    }
+
+    pub(super) fn signer(&mut self, id: SessionId) -> Option<Arc<Signer>> {
+        self.session(id)?.signer.clone()
     }
 
     /// Protects `id` from eviction while it is proposed.

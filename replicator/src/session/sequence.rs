@@ -3,6 +3,8 @@
 //! ```text
 //!   payloads -> a chunk for each group -> propose_many until decided -> outcomes, in order
 //! ```
+//!
+//! The call has a session to itself, so a frame becomes an [`Attempt`] only if it fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +13,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::attempt::{Attempt, Try};
+use super::attempt::{Attempt, Ticket};
 use super::error::SessionError;
+use super::window::SerialState;
 use super::{Session, deadline_after, redirection, sign, signing_error};
 use crate::limits::{RUN_BYTES_MAX, SESSION_UNSETTLED_MAX};
 use crate::support::Backoff;
-use crate::{Commit, Decision, GroupId, ProposeError, ShardKey};
+use crate::{Commit, Decision, Frame, GroupId, ProposeError, ShardKey};
 
 /// A chunk is full with this many frames, which one session id can hold, or with this many bytes.
 const CHUNK_FRAMES: usize = SESSION_UNSETTLED_MAX;
@@ -27,8 +30,14 @@ const FULL_CHUNKS: usize = 16;
 
 type Outcome = Result<Commit, SessionError>;
 
-/// An attempt, and the index of its payload.
-type Numbered = (usize, Attempt);
+/// A frame without an outcome.
+struct Open {
+    /// The index of its payload.
+    index: usize,
+    frame: Frame,
+    /// Whether the frame may have reached the log.
+    may_commit: bool,
+}
 
 impl Session {
     /// Proposes any number of payloads in order, and calls `report` with the index and the outcome
@@ -69,9 +78,9 @@ impl Session {
         let own = own.map_err(|error| SessionError::Propose(signing_error(error)))?;
         let mut payloads = payloads.into_iter().fuse().enumerate();
         loop {
-            let begun =
-                payloads.by_ref().map(|(at, (shard, it))| (at, own.begin(&shard, it, None)));
-            let chunks = next_chunks(begun);
+            let numbered =
+                payloads.by_ref().map(|(at, (shard, it))| own.number(at, shard, it.into()));
+            let chunks = next_chunks(numbered);
             if chunks.is_empty() {
                 return Ok(());
             }
@@ -84,6 +93,22 @@ impl Session {
         }
     }
 
+    /// Gives a payload its id, and returns it with its group.
+    fn number(&self, index: usize, mut shard: ShardKey, payload: Bytes) -> (GroupId, Open) {
+        let (mut group, mut pool) = (self.backend.group(&shard), self.pool.lock());
+        if let Some(moved_to) = pool.moved_to(&shard) {
+            (group, shard) = (moved_to, shard.in_group(moved_to));
+        }
+        let frame = Frame::new(pool.assign(group).0, shard, payload);
+        (group, Open { index, frame, may_commit: false })
+    }
+
+    /// Returns an attempt with which the caller can learn the outcome of a frame for `group`.
+    fn attempt(&self, group: GroupId, Open { frame, may_commit, .. }: Open) -> Attempt {
+        let ticket = Ticket::adopt(&self.pool, group, frame.id, may_commit);
+        Attempt::new(Arc::new(ticket), &frame.shard, frame.payload)
+    }
+
     /// Returns the outcomes in the order of the payloads.
     async fn decide_chunks(&self, mut chunks: Chunks, within: Duration) -> Vec<(usize, Outcome)> {
         let (mut outcomes, mut deadline) = (Vec::new(), None);
@@ -94,20 +119,21 @@ impl Session {
                 outcomes.append(&mut chunk.outcomes);
                 moved.append(&mut chunk.moved);
             }
-            moved.sort_by_key(|(index, _)| *index);
+            moved.sort_by_key(|(_, open)| open.index);
             chunks = Chunks::new();
-            for (index, attempt) in moved {
+            for (group, open) in moved {
                 // Two groups name each other while a move is under way.
                 let now = self.backend().now();
                 if now < *deadline.get_or_insert_with(|| deadline_after(now, within)) {
-                    chunks.entry(attempt.ticket.group()).or_default().open.push((index, attempt));
+                    chunks.entry(group).or_insert_with(|| Chunk::new(group)).open.push(open);
                 } else {
+                    let (index, attempt) = (open.index, self.attempt(group, open));
                     let health = self.backend().health();
                     outcomes.push((index, Err(SessionError::timed_out(attempt, health))));
                 }
             }
         }
-        outcomes.sort_by_key(|(index, _)| *index);
+        outcomes.sort_unstable_by_key(|(index, _)| *index);
         outcomes
     }
 
@@ -121,11 +147,11 @@ impl Session {
         while !chunk.open.is_empty() {
             let count = chunk.leading_run().min(frames_max);
             let until = deadline.min(deadline_after(backend.now(), timeouts.pause()));
-            let answer = match self.open_id_of(&mut chunk.open[0].1, until).await {
-                Ok(true) => self.submit_many(&mut chunk.open[..count], until).await,
+            let answer = match self.open_id_of(chunk.group, &chunk.open[0].frame, until).await {
+                Ok(true) => self.submit_many(chunk.group, &mut chunk.open[..count], until).await,
                 Ok(false) => Ok(Vec::new()),
                 Err(error) => {
-                    chunk.fail(|it| SessionError::failed(it, error.clone()));
+                    chunk.fail(self, |it| SessionError::failed(it, error.clone()));
                     break;
                 }
             };
@@ -135,72 +161,65 @@ impl Session {
                     deadline = deadline_after(backend.now(), within);
                 }
                 Ok(_) if backend.now() < deadline => {}
-                Ok(_) => chunk.fail(|it| SessionError::timed_out(it, backend.health())),
+                Ok(_) => chunk.fail(self, |it| SessionError::timed_out(it, backend.health())),
                 // A node admits all frames or none. Halving finds what fits, or the wrong frame.
                 Err(
                     ProposeError::Overloaded { .. }
                     | ProposeError::TooLarge { .. }
                     | ProposeError::Invalid { .. },
                 ) if count > 1 => frames_max = count / 2,
-                Err(error) => chunk.fail(|it| SessionError::failed(it, error.clone())),
+                Err(error) => chunk.fail(self, |it| SessionError::failed(it, error.clone())),
             }
         }
         chunk
     }
 
-    /// Opens the session id of an attempt if necessary. Returns false on a timeout.
+    /// Opens the session id of a frame if necessary. Returns false on a timeout.
     async fn open_id_of(
         &self,
-        attempt: &mut Attempt,
+        group: GroupId,
+        frame: &Frame,
         deadline: Instant,
     ) -> Result<bool, ProposeError> {
-        let this_try = Try::begin(&attempt.ticket);
-        this_try.address(&mut attempt.frame);
-        let opened = match this_try.start.needs_opening {
-            true => self.open(&attempt.frame, &this_try, deadline).await,
-            false => Ok(true),
-        };
-        this_try.end(false);
-        opened
+        if !self.pool.lock().start(group, frame.id).needs_opening {
+            return Ok(true);
+        }
+        let signer = self.pool.lock().signer(frame.id.session);
+        self.open(&self.pool, frame, (group, signer.as_deref()), deadline).await
     }
 
     /// Proposes frames of one open id and one group once.
     async fn submit_many(
         &self,
-        attempts: &mut [Numbered],
+        group: GroupId,
+        open: &mut [Open],
         deadline: Instant,
     ) -> Result<Vec<Decision>, ProposeError> {
-        let (mut frames, mut tries) = (Vec::with_capacity(attempts.len()), Vec::new());
-        for (_, Attempt { frame, ticket, .. }) in attempts {
-            let this_try = Try::begin(ticket);
-            this_try.address(frame);
-            frames.push(frame.clone());
-            tries.push(this_try);
-        }
-        let answer = match sign(tries[0].signer.as_deref(), &mut frames) {
-            Ok(()) => {
-                let left = deadline.saturating_duration_since(self.backend().now());
-                self.backend().propose_many(frames, left).await
-            }
-            Err(error) => Err(error),
-        };
+        let first = open[0].frame.id;
+        let settled = self.pool.lock().start(group, first).settled;
+        let signer = self.pool.lock().signer(first.session);
+        let mut frames =
+            Vec::from_iter(open.iter().map(|it| Frame { settled, ..it.frame.clone() }));
+        sign(signer.as_deref(), &mut frames)?;
+        let left = deadline.saturating_duration_since(self.backend().now());
+        let answer = self.backend().propose_many(frames, left).await;
         // The id may have ended after some of the frames.
         let is_refused =
             answer.as_ref().is_err_and(|it| !it.may_commit() && *it != ProposeError::SessionEnded);
-        tries.into_iter().for_each(|this_try| this_try.end(!is_refused));
+        open.iter_mut().for_each(|it| it.may_commit |= !is_refused);
         answer
     }
 }
 
 type Chunks = BTreeMap<GroupId, Chunk>;
 
-/// Takes attempts until one chunk is full, or all together are.
-fn next_chunks(attempts: impl Iterator<Item = Numbered>) -> Chunks {
+/// Takes frames until one chunk is full, or all together are.
+fn next_chunks(frames: impl Iterator<Item = (GroupId, Open)>) -> Chunks {
     let (mut chunks, mut all_bytes) = (Chunks::new(), 0);
-    for (all_frames, (index, attempt)) in (1..).zip(attempts) {
+    for (all_frames, (group, open)) in (1..).zip(frames) {
         let (bytes, chunk) =
-            (attempt.frame.cost(), chunks.entry(attempt.ticket.group()).or_default());
-        chunk.open.push((index, attempt));
+            (open.frame.cost(), chunks.entry(group).or_insert_with(|| Chunk::new(group)));
+        chunk.open.push(open);
         chunk.bytes += bytes;
         all_bytes += bytes;
         let is_full = |frames, bytes, chunks| {
@@ -219,58 +238,66 @@ const fn is_final(decision: &Decision) -> bool {
 }
 
 /// The frames that are in flight to one group.
-#[derive(Default)]
 struct Chunk {
-    /// The frames without an outcome, in order.
-    open: Vec<Numbered>,
+    group: GroupId,
+    /// In the order of their payloads.
+    open: Vec<Open>,
     outcomes: Vec<(usize, Outcome)>,
     /// The frames that another group must decide.
-    moved: Vec<Numbered>,
+    moved: Vec<(GroupId, Open)>,
     bytes: usize,
 }
 
 impl Chunk {
+    const fn new(group: GroupId) -> Self {
+        Self { group, open: Vec::new(), outcomes: Vec::new(), moved: Vec::new(), bytes: 0 }
+    }
+
     /// Returns how many open frames have the id of the first. The frames that arrive from several
     /// groups may need more than one id, and each id has its own signer.
     fn leading_run(&self) -> usize {
-        let id = |(_, attempt): &Numbered| attempt.ticket.id().session;
+        let id = |open: &Open| open.frame.id.session;
         let first = self.open.first().map(id);
         self.open.iter().take_while(|it| Some(id(it)) == first).count()
     }
 
     /// Records the decisions on the first open frames.
     fn record(&mut self, decisions: Vec<Decision>, session: &Session) {
+        self.outcomes.reserve(decisions.len());
         let (mut decisions, mut is_rejected) = (decisions.into_iter(), false);
-        for (index, attempt) in std::mem::take(&mut self.open) {
-            match decisions.next() {
-                Some(accept @ Decision::Accept(_)) => {
-                    let judged = session.judge(&attempt.frame, accept);
-                    let outcome = judged.and_then(|it| session.expect_commit(attempt, it));
-                    is_rejected |= outcome.is_err();
-                    self.outcomes.push((index, outcome));
-                }
-                Some(Decision::Reject(why)) => match redirection(&attempt.frame, &why) {
-                    Some(group) => {
-                        attempt.ticket.redirect(attempt.frame.id, &attempt.frame.shard, group);
-                        self.moved.push((index, attempt));
-                    }
-                    None => {
-                        is_rejected = true;
-                        self.outcomes.push((index, Err(SessionError::Rejected(why))));
-                    }
-                },
-                // After a rejection, drop the frames that were never sent. The others stay open.
-                _ if is_rejected && !attempt.ticket.may_commit() => {}
-                _ => self.open.push((index, attempt)),
+        for mut open in std::mem::take(&mut self.open) {
+            let (frame, decision) =
+                (&mut open.frame, decisions.next().unwrap_or(Decision::Timeout));
+            if let Decision::Reject(why) = &decision
+                && let Some(group) = redirection(frame, why)
+            {
+                let rejected = (self.group, frame.id);
+                frame.id = session.pool.lock().follow_move(rejected, &frame.shard, group).0;
+                frame.shard = frame.shard.in_group(group);
+                self.moved.push((group, Open { may_commit: false, ..open }));
+                continue;
             }
+            let outcome = match session.judge(frame, decision) {
+                Ok(Decision::Accept(commit)) => Ok(commit),
+                Ok(Decision::Reject(why)) => Err(SessionError::Rejected(why)),
+                Err(error) => Err(error),
+                Ok(Decision::Timeout | Decision::Undecided) => {
+                    // After a rejection, drop the frames that were never sent.
+                    self.open.extend((open.may_commit || !is_rejected).then_some(open));
+                    continue;
+                }
+            };
+            session.pool.lock().set(self.group, frame.id, SerialState::Finished);
+            is_rejected |= outcome.is_err();
+            self.outcomes.push((open.index, outcome));
         }
     }
 
     /// Fails the first open frame, and the later ones that were sent. The others get no outcome.
-    fn fail(&mut self, error: impl Fn(Attempt) -> SessionError) {
-        for (at, (index, attempt)) in self.open.drain(..).enumerate() {
-            if at == 0 || attempt.ticket.may_commit() {
-                self.outcomes.push((index, Err(error(attempt))));
+    fn fail(&mut self, session: &Session, error: impl Fn(Attempt) -> SessionError) {
+        for (at, open) in self.open.drain(..).enumerate() {
+            if at == 0 || open.may_commit {
+                self.outcomes.push((open.index, Err(error(session.attempt(self.group, open)))));
             }
         }
     }
