@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Backend, Consistency, Decision, Frame, FrameId, ProposeError, SessionId, ShardKey, Signer,
+    Backend, Consistency, Decision, Frame, FrameId, ProposeError, Session, SessionId, ShardKey,
+    Signer,
 };
 use tokio::task::JoinSet;
 
@@ -22,6 +23,8 @@ pub(crate) enum Call {
     One,
     /// `propose_many` with this many frames.
     Many(usize),
+    /// `Session::propose_all` with this many payloads.
+    All(usize),
     /// `read_barrier`, linearizable.
     Read,
 }
@@ -31,7 +34,7 @@ impl Call {
     pub(crate) const fn count(self) -> usize {
         match self {
             Self::One | Self::Read => 1,
-            Self::Many(frames) => frames,
+            Self::Many(frames) | Self::All(frames) => frames,
         }
     }
 }
@@ -41,6 +44,7 @@ impl fmt::Display for Call {
         match self {
             Self::One => write!(f, "propose"),
             Self::Many(frames) => write!(f, "propose_many frames={frames}"),
+            Self::All(frames) => write!(f, "propose_all frames={frames}"),
             Self::Read => write!(f, "read"),
         }
     }
@@ -140,6 +144,13 @@ impl Client {
                 let decisions = decided.expect("the call succeeds");
                 assert_eq!(decisions.len(), count);
                 decisions.into_iter().for_each(|decision| accepted(Ok(decision)));
+            }
+            Call::All(count) => {
+                let session = Session::new(Arc::clone(&self.backend));
+                let session = session.expect("the system has a random source");
+                let payloads = (0..count).map(|_| (self.shard.clone(), self.payloads.next()));
+                let proposed = session.propose_all(payloads, CALL_TIMEOUT, |_, _| {});
+                proposed.await.expect("the call succeeds");
             }
             Call::Read => {
                 let read =

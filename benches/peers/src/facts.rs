@@ -40,7 +40,7 @@ pub(crate) fn gather(
         ("this program", build.into()),
         ("quorate", quorate.unwrap_or_else(|| "a release build of the source".into())),
         ("etcd", etcd.unwrap_or_else(|| "not found, so not measured; see --etcd".into())),
-        ("openraft", "0.10.0-alpha.37".into()),
+        ("openraft", "0.10.2".into()),
         ("turns", format!("{} of {:?} for each system and row", arguments.turns, arguments.time)),
         ("command", Vec::from_iter(std::env::args()).join(" ")),
     ];

@@ -15,6 +15,7 @@ use crate::common::clients::Call;
 use crate::common::cluster::{Cluster, Kind, Spec};
 use crate::common::contest::{self, Entrant, Sample, Schedule};
 use crate::common::keys::BYTES;
+use crate::common::machine::Machine;
 use crate::common::median::median;
 use crate::common::raw_writer::RawWriter;
 use crate::report::cells::{figure, ratio, spread};
@@ -25,8 +26,9 @@ const HEADING: Heading = Heading {
     method: &[
         "Nodes and clients run in this program, with one allocator, one build profile, and a \
          tokio worker for each core. Each client waits for its answer before its next call. The \
-         state machine is a counter. CPU time includes the clients. With durability=disk an \
-         answer follows the sync of the log; with durability=memory nothing is written.",
+         state machine is a counter, or the store for propose_all. CPU time includes the clients. \
+         With durability=disk an answer follows the sync of the log; with durability=memory \
+         nothing is written.",
         "Raft has three nodes. quorate encodes its messages and passes them through its memory \
          transport; it also checks sessions and hashes its history. openraft calls its peers \
          directly, keeps its log in a queue, and never encodes an entry.",
@@ -56,11 +58,12 @@ enum Pair {
     LocalAlone,
     LocalAndRawWriter,
     QuorumAndRaft,
+    AllAndMany,
 }
 
 /// The rows, each with its number of calls in flight.
-const ROWS: [(Pair, Call, usize, Durability); 12] = {
-    use Call::{Many, One, Read};
+const ROWS: [(Pair, Call, usize, Durability); 13] = {
+    use Call::{All, Many, One, Read};
     use Durability::{Disk, Memory};
     [
         (Pair::RaftAndOpenraft, One, 1, Memory),
@@ -70,6 +73,7 @@ const ROWS: [(Pair, Call, usize, Durability); 12] = {
         (Pair::RaftAndOpenraft, Read, 1, Memory),
         (Pair::RaftAndOpenraft, Read, 1024, Memory),
         (Pair::LocalAlone, One, 1, Memory),
+        (Pair::AllAndMany, All(100 << 10), 1, Memory),
         (Pair::LocalAndRawWriter, One, 1, Disk),
         (Pair::LocalAndRawWriter, One, 16, Disk),
         (Pair::QuorumAndRaft, One, 1024, Memory),
@@ -84,7 +88,7 @@ pub(crate) fn measure(bench: &mut Bench) -> Result<()> {
     for (pair, call, in_flight, durability) in ROWS {
         let (driver, kind) = match pair {
             Pair::RaftAndOpenraft => ("raft", Kind::Raft),
-            Pair::LocalAlone | Pair::LocalAndRawWriter => ("local", Kind::Local),
+            Pair::LocalAlone | Pair::LocalAndRawWriter | Pair::AllAndMany => ("local", Kind::Local),
             Pair::QuorumAndRaft => ("quorum", Kind::Quorum(Scheme::Ed25519)),
         };
         let id = format!(
@@ -92,19 +96,21 @@ pub(crate) fn measure(bench: &mut Bench) -> Result<()> {
         );
         bench.row(&id, |bench, directory| {
             let mut clusters = Vec::new();
-            let mut open = |name, kind| {
-                let spec = Spec::new(kind, durability);
+            let mut open = |name, kind, call| {
+                let machine = if pair == Pair::AllAndMany { Machine::Kv } else { Machine::Counter };
+                let spec = Spec { machine, ..Spec::new(kind, durability) };
                 let cluster = runtime.block_on(Cluster::open(spec, directory));
                 let entrant = runtime.block_on(cluster.entrant(name, 0, in_flight, call));
                 clusters.push(cluster);
                 entrant
             };
-            let mut own = open("quorate", kind);
+            let mut own = open("quorate", kind, call);
             let baseline = match pair {
                 Pair::RaftAndOpenraft => Some(openraft_cluster::entrant(&runtime, in_flight, call)),
                 Pair::LocalAlone => None,
                 Pair::LocalAndRawWriter => Some(raw_writer(&runtime, &mut own, directory)?),
-                Pair::QuorumAndRaft => Some(open("quorate raft", Kind::Raft)),
+                Pair::QuorumAndRaft => Some(open("quorate raft", Kind::Raft, call)),
+                Pair::AllAndMany => Some(open("propose_many", kind, Call::Many(1024))),
             };
             let entrants = [own].into_iter().chain(baseline).collect();
             let systems = contest::measure(&runtime, schedule, entrants);

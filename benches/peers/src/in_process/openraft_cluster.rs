@@ -9,7 +9,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use openraft::alias::{SnapshotOf, VoteOf};
@@ -21,6 +20,7 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{Config, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2, ReadPolicy};
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 

@@ -6,7 +6,6 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use openraft::alias::{
@@ -17,6 +16,7 @@ use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMach
 use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, RaftTypeConfig,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 /// A proposal, holding the same shared bytes as a frame's payload.
 #[derive(Clone, Debug)]
