@@ -7,7 +7,7 @@ use quorate::kv::PutOptions;
 use quorate::testing::Cluster;
 use tokio::time::{Instant, sleep};
 
-use super::{MINUTE, nodes, put, raft};
+use super::{GROUP, MINUTE, nodes, put, raft, start};
 
 const LEADER: NodeId = NodeId::new(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -61,7 +61,8 @@ async fn longer_election_timeout_is_kept() {
     raft.election_timeout = 2 * SECOND;
     let builder =
         Cluster::builder("raft", 3).configure(move |config| config.set_driver(&raft).unwrap());
-    let cluster = super::raft_with(builder, "").await;
+    let cluster = start(builder).await;
+    cluster.node(LEADER).backend().admin().transfer(GROUP, LEADER, MINUTE).await.unwrap();
     sleep(MINUTE).await;
     put(cluster.node(LEADER), PutOptions::default()).await;
     let pause = pause(&cluster).await;
