@@ -175,7 +175,7 @@ mod tests {
         let (mut liveness, mut now, mut silences) = (Liveness::new(Now::ZERO), 0, Vec::new());
         for gap in gaps.into_iter().chain([5000]) {
             liveness.heard(PEER, Now::from_millis(now));
-            for silence in 1..gap {
+            for silence in 0..gap {
                 let at = Now::from_millis(now + silence);
                 liveness.tick(at);
                 silences.extend(liveness.take_overdue(at).map(|_| silence));
