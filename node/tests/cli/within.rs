@@ -43,7 +43,10 @@ fn commands_wait_for_a_lost_majority_only_with_within() {
         assert!(code == expected && log.contains("n2, n3)"), "{code}: {log}");
     }
     for ((code, log), expected) in hasty.map(Process::end).iter().zip(&UNAVAILABLE) {
-        assert!(code == expected && !log.contains("too few members"), "{code}: {log}");
+        // On a busy machine, the second can pass before `lock run` has reached any node.
+        let has_not_connected = *code == 125 && log.contains("no node has answered yet");
+        assert!(code == expected || has_not_connected, "{code}: {log}");
+        assert!(!log.contains("too few members"), "{log}");
     }
     nodes.push(cluster.serve(2));
     let (code, log) = patient.end();
