@@ -13,8 +13,8 @@ const BYTES_MAX: usize = 256 << 10;
 /// A call's shares of two budgets: the one for all clients, and that of its principal's account.
 pub(crate) type Capacity = (Share, Share);
 
-/// Returns the bytes to charge to an account for calls with these `bytes`. They count twice, because
-/// the node copies a frame to add the principal's name.
+/// Returns the bytes to charge to an account for calls with these `bytes`. They count twice,
+/// because the node copies a frame to add the principal's name.
 pub(crate) const fn weight(calls: usize, bytes: usize) -> usize {
     2 * bytes + 1024 * calls
 }

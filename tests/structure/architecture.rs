@@ -16,7 +16,7 @@ use crate::root;
 use crate::sources::each_source;
 
 /// The folders from the bottom up. A crate may depend on its own folder and on those before it.
-const FOLDERS: [&str; 11] = [
+const FOLDERS: [&str; 12] = [
     "replicator",
     "drivers",
     "transports",
@@ -26,6 +26,7 @@ const FOLDERS: [&str; 11] = [
     "src",
     "server",
     "node",
+    "benches",
     "examples",
     "tests",
 ];
@@ -80,7 +81,7 @@ fn architecture_begins_with_the_folders_of_the_repository() {
     let tree = include_str!("../../ARCHITECTURE.md").split("```").nth(1).unwrap();
     let shown = tree.lines().filter_map(|line| Some(line.split_once("/ ")?.0));
     let shown: BTreeSet<_> = shown.filter(|name| !name.starts_with(' ')).collect();
-    assert_eq!(shown, FOLDERS.into_iter().chain(["benches", "deploy", "docs"]).collect());
+    assert_eq!(shown, FOLDERS.into_iter().chain(["deploy", "docs"]).collect());
 }
 
 #[test]

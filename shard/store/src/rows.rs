@@ -3,6 +3,7 @@
 //! A `BTreeMap` would hold a second copy of each key, leave a third of each node unused, and miss
 //! the cache several times on each of its many levels. See decision 0050.
 
+mod child_counts;
 pub(crate) mod count;
 pub(crate) mod key;
 pub(crate) mod mark;

@@ -4,29 +4,11 @@
 //! never counted stores nothing.
 
 use std::ops::{Bound, ControlFlow};
-use std::sync::OnceLock;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::Rows;
 use super::node::{Node, end_of, start_of};
 use super::prefetch::prefetch_cells;
 use super::row::RowView;
-
-const UNKNOWN: usize = usize::MAX;
-
-/// The count of each child of a branch. Readers share the tree, and all store the same numbers.
-#[derive(Debug, Default)]
-pub(super) struct Counts(OnceLock<Box<[AtomicUsize]>>);
-
-impl Counts {
-    #[inline]
-    pub(super) fn forget(&mut self, child: usize) {
-        if let Some(counts) = self.0.get_mut() {
-            *counts[child].get_mut() = UNKNOWN;
-        }
-    }
-}
 
 /// The result of [`ShardView::count`](crate::ShardView::count).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,21 +62,19 @@ impl Counter {
                 return ControlFlow::Continue(());
             }
         };
-        let unknown = || branch.children.iter().map(|_| AtomicUsize::new(UNKNOWN)).collect();
-        let counts = branch.counts.0.get_or_init(unknown);
         let (first, last) = (branch.first_child(from), branch.last_child(to));
         for index in first..=last {
             let from = if index == first { from } else { Bound::Unbounded };
             let to = if index == last { to } else { Bound::Unbounded };
             let is_whole = (from, to) == (Bound::Unbounded, Bound::Unbounded);
-            let (before, known) = (self.rows, counts[index].load(Relaxed));
-            if is_whole && known != UNKNOWN {
+            let before = self.rows;
+            if is_whole && let Some(known) = branch.counts.get(index) {
                 self.rows += known;
                 continue;
             }
             self.add(&branch.children[index], from, to)?;
             if is_whole {
-                counts[index].store(self.rows - before, Relaxed);
+                branch.counts.set(index, self.rows - before, branch.children.len());
             }
         }
         ControlFlow::Continue(())

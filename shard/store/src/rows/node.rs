@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use super::count::Counts;
+use super::child_counts::ChildCounts;
 use super::path::Path;
 use super::sorted::{Keyed, Sorted, common_length};
 use crate::rows::key::Key;
@@ -42,7 +42,7 @@ pub(super) enum Node {
 pub(super) struct Branch {
     separators: Sorted<Key>,
     pub(super) children: Vec<Node>,
-    pub(super) counts: Counts,
+    pub(super) counts: ChildCounts,
 }
 
 impl Default for Node {
@@ -201,7 +201,7 @@ impl Node {
                 let separators = branch.separators.split_off(half);
                 let right = Branch::new(separators, branch.children.split_off(half));
                 branch.children.shrink_to_fit();
-                branch.counts = Counts::default();
+                branch.counts = ChildCounts::default();
                 (branch.separators.remove(half - 1), Self::Branch(right))
             }
         }
@@ -221,7 +221,7 @@ impl Node {
                 separators.extend(right.separators.take());
                 left.separators = Sorted::new(separators);
                 left.children.append(&mut right.children);
-                left.counts = Counts::default();
+                left.counts = ChildCounts::default();
             }
             _ => unreachable!("all leaves have the same depth"),
         }
@@ -245,7 +245,7 @@ impl Node {
 
 impl Branch {
     fn new(separators: Sorted<Key>, children: Vec<Node>) -> Box<Self> {
-        Box::new(Self { separators, children, counts: Counts::default() })
+        Box::new(Self { separators, children, counts: ChildCounts::default() })
     }
 
     /// Returns the index of the first child that may have rows within a lower bound.
@@ -277,7 +277,7 @@ impl Branch {
     fn insert_after(&mut self, index: usize, separator: Key, child: Node) {
         self.separators.insert(index, separator);
         self.children.insert(index + 1, child);
-        self.counts = Counts::default();
+        self.counts = ChildCounts::default();
     }
 
     fn split_if_full(&mut self, index: usize) {
@@ -292,7 +292,7 @@ impl Branch {
             let left = index.saturating_sub(1);
             let (separator, right) = (self.separators.remove(left), self.children.remove(left + 1));
             self.children[left].merge(separator, right);
-            self.counts = Counts::default();
+            self.counts = ChildCounts::default();
             self.split_if_full(left);
         }
     }

@@ -11,8 +11,8 @@ use super::node::{Cell, Node};
 /// The most keys of one call: about as many cache misses as a core can have in flight.
 pub(crate) const PREFETCH_KEYS: usize = 16;
 
-/// Looks up at most [`PREFETCH_KEYS`] keys, each in its table, and so loads their nodes and rows into
-/// the CPU's cache.
+/// Looks up at most [`PREFETCH_KEYS`] keys, each in its table, and so loads their nodes and rows
+/// into the CPU's cache.
 pub(crate) fn prefetch<'a, 'k>(
     mut keys: impl Iterator<Item = (&'a Rows, &'k [u8])>,
 ) -> [Option<&'a Cell>; PREFETCH_KEYS] {
