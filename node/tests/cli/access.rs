@@ -104,6 +104,18 @@ fn missing_right_exits_with_5_in_every_command() {
 }
 
 #[test]
+fn denied_line_does_not_make_an_import_commit_the_others_one_by_one() {
+    let (cluster, _nodes) = with_tenant();
+    let line = |key| put_line(if key % 500 == 7 { "bank" } else { "shop" }, key);
+    cluster.place.write("lines", &(0..1000).map(line).collect::<String>());
+    assert_eq!(as_shop(&cluster, "import lines").code, 5);
+    assert_eq!(cluster.ok(&["export"]).out.lines().count(), 998);
+    let status = cluster.ok(&["status", "-o", "json"]).json();
+    let batches = status["nodes"][0]["groups"][0]["applied"].as_u64().unwrap();
+    assert!(batches < 200, "{batches}");
+}
+
+#[test]
 fn many_organisations_are_listed_and_exported_as_far_as_the_rules_allow() {
     let (cluster, _nodes) = with_tenant();
     // More organisations than one call holds, and between them one with several pages.

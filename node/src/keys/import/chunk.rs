@@ -56,7 +56,7 @@ impl Chunk {
         let mut timeouts = 0;
         let mut backoff = BACKOFF;
         let mut retry_until = begun + within;
-        // Maximum frames per call. Drops to one after an invalid call, to find the bad frame.
+        // An invalid call does not name its bad frame, so calls are halved until it is alone.
         let mut frames_per_call = frames.len();
         loop {
             let open: Vec<usize> = (0..frames.len())
@@ -94,6 +94,7 @@ impl Chunk {
                         }
                         if timeouts == before {
                             backoff.reset();
+                            frames_per_call = frames.len().min(2 * frames_per_call);
                             continue;
                         }
                         "no decision in time".to_string()
@@ -102,7 +103,7 @@ impl Chunk {
                         if open.len() == 1 {
                             answered(open[0], Answer::Rejected(error.to_string()));
                         }
-                        frames_per_call = 1;
+                        frames_per_call = open.len().div_ceil(2);
                         continue;
                     }
                     Err(error) if error.kind() == ErrorKind::Unavailable => error.to_string(),

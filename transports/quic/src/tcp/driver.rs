@@ -70,14 +70,15 @@ impl Driver {
             }
             while timer.as_mut().poll(context).is_ready() {
                 let now = Instant::now();
-                if now >= self.last_heard + self.idle_timeout {
+                let silence_max = self.shared.with(|mux| mux.silence_max(self.idle_timeout));
+                if now >= self.last_heard + silence_max {
                     return Poll::Ready(ConnectionError::TimedOut);
                 }
                 if now >= next_ping {
                     next_ping = now + self.keep_alive;
                     self.shared.with(|mux| mux.ping(now - self.began));
                 }
-                timer.as_mut().reset(next_ping.min(self.last_heard + self.idle_timeout));
+                timer.as_mut().reset(next_ping.min(self.last_heard + silence_max));
             }
             match self.poll_send(context) {
                 Poll::Ready(Err(error)) => Poll::Ready(lost(&error)),

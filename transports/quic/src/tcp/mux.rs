@@ -223,6 +223,12 @@ impl Mux {
         self.ping_due = Some(u64::try_from(now.as_micros()).unwrap_or(u64::MAX));
     }
 
+    /// Returns how long the other end may be silent. After a lost packet, TCP delivers nothing
+    /// until it has repeated the packet, which takes a few round trips.
+    pub(crate) fn silence_max(&self, idle_timeout: Duration) -> Duration {
+        idle_timeout + 3 * self.round_trip
+    }
+
     /// Ends the connection, and tells the other end.
     pub(crate) fn close(&mut self, code: u32, reason: &str) {
         self.close_as(ConnectionError::LocallyClosed, code, reason);

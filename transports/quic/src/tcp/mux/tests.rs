@@ -153,6 +153,18 @@ fn each_violation_closes_the_connection_and_is_named() {
 }
 
 #[test]
+fn allowed_silence_grows_with_the_round_trip() {
+    let ((mut dialler, mut listener), ms) = (pair(), Duration::from_millis);
+    assert_eq!(dialler.silence_max(ms(500)), ms(500));
+    dialler.ping(ms(100));
+    pass(&mut dialler, &mut listener);
+    let mut pong = Vec::new();
+    listener.emit(&mut pong, Waker::noop());
+    dialler.receive(&pong, ms(800));
+    assert_eq!(dialler.silence_max(ms(500)), ms(500 + 3 * 700));
+}
+
+#[test]
 fn frames_keep_their_encoding() {
     let (mut dialler, mut out) = (Mux::new(Side::Dialler), Vec::new());
     let stream = dialler.open(Class::Bi).unwrap();
