@@ -33,17 +33,38 @@ pub(crate) struct Driver {
     last_heard: Instant,
     keep_alive: Duration,
     idle_timeout: Duration,
+    /// Until then, no silence ends the connection.
+    grace_ends: Instant,
 }
 
 impl Driver {
-    pub(crate) fn new(shared: Arc<Shared>, tls: TlsStream<Socket>, limits: &Limits) -> Self {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        tls: TlsStream<Socket>,
+        limits: &Limits,
+        grace_ends: Instant,
+    ) -> Self {
         let (now, Limits { keep_alive, idle_timeout, .. }) = (Instant::now(), limits);
         let (out, keep_alive, idle_timeout) = (Vec::new(), *keep_alive, *idle_timeout);
-        Self { shared, tls, out, written: 0, began: now, last_heard: now, keep_alive, idle_timeout }
+        Self {
+            shared,
+            tls,
+            out,
+            written: 0,
+            began: now,
+            last_heard: now,
+            keep_alive,
+            idle_timeout,
+            grace_ends,
+        }
     }
 
-    /// Runs until the connection has ended. `closing` gives the reason when the endpoint closes.
-    pub(crate) async fn run(mut self, mut closing: watch::Receiver<Option<String>>) {
+    /// Runs until the connection is closed, or returns why it was lost. `closing` gives the reason
+    /// when the endpoint closes.
+    pub(crate) async fn run(
+        mut self,
+        mut closing: watch::Receiver<Option<String>>,
+    ) -> Result<(), ConnectionError> {
         let shared = Arc::clone(&self.shared);
         tokio::select! {
             biased;
@@ -52,11 +73,15 @@ impl Driver {
                 shared.with(|mux| mux.close(CloseCode::Closed as u32, &reason));
             }
             _ = shared.closed() => {}
-            error = self.exchange() => return shared.with(|mux| mux.end(error)),
+            error = self.exchange() => {
+                shared.with(|mux| mux.end(error.clone()));
+                return Err(error);
+            }
         }
         // The other end learns of a close that it misses from the end of the socket.
         let _ = timeout(LINGER, poll_fn(|context| self.poll_send(context))).await;
         linger(&mut self.tls).await;
+        Ok(())
     }
 
     /// Sends and receives until the socket fails or falls silent.
@@ -71,14 +96,15 @@ impl Driver {
             while timer.as_mut().poll(context).is_ready() {
                 let now = Instant::now();
                 let silence_max = self.shared.with(|mux| mux.silence_max(self.idle_timeout));
-                if now >= self.last_heard + silence_max {
+                let lost_at = self.grace_ends.max(self.last_heard + silence_max);
+                if now >= lost_at {
                     return Poll::Ready(ConnectionError::TimedOut);
                 }
                 if now >= next_ping {
                     next_ping = now + self.keep_alive;
                     self.shared.with(|mux| mux.ping(now - self.began));
                 }
-                timer.as_mut().reset(next_ping.min(self.last_heard + silence_max));
+                timer.as_mut().reset(next_ping.min(lost_at));
             }
             match self.poll_send(context) {
                 Poll::Ready(Err(error)) => Poll::Ready(lost(&error)),

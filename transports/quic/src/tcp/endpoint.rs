@@ -11,6 +11,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::protocol::{
@@ -38,6 +39,10 @@ const REDIAL_PAUSES: [Duration; 3] =
 /// soon.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// After a timeout, a client's new connections outlast any silence for this long. The cause may be
+/// its own upload, which has filled the queue of a slow link before a round trip was measured.
+const GRACE: Duration = Duration::from_secs(5);
+
 /// The protocol TLS 1.3 over TCP.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tcp;
@@ -61,7 +66,9 @@ impl Protocol for Tcp {
         let listener = identity.node().map(|_| listen(address, limits)).transpose()?;
         let local_addr = listener.as_ref().map_or(Ok(address), TcpListener::local_addr)?;
         let (tls, closing) = (Mutex::new(Tls::of(identity)), watch::Sender::new(None));
-        let connector = Arc::new(Connector { tls, limits: limits.clone(), tasks, closing });
+        let grace = if listener.is_none() { GRACE } else { Duration::ZERO };
+        let (limits, grace_ends) = (limits.clone(), Arc::new(Mutex::new(Instant::now())));
+        let connector = Arc::new(Connector { tls, limits, grace, grace_ends, tasks, closing });
         Ok(Arc::new(TcpEndpoint { listener, local_addr, connector }))
     }
 }
@@ -212,6 +219,9 @@ impl Tls {
 struct Connector {
     tls: Mutex<Tls>,
     limits: Limits,
+    /// [`GRACE`] for a client, and zero for a node.
+    grace: Duration,
+    grace_ends: Arc<Mutex<Instant>>,
     tasks: Arc<TaskSet>,
     /// The reason for which the endpoint has closed. Each driver has a receiver.
     closing: watch::Sender<Option<String>>,
@@ -233,8 +243,14 @@ impl Connector {
             mux.admit(0, 0, self.limits.stream_window());
         }
         let shared = Arc::new(Shared::new(mux));
-        let driver = Driver::new(Arc::clone(&shared), tls, &self.limits);
-        self.tasks.spawn(driver.run(self.closing.subscribe()));
+        let (grace, grace_ends) = (self.grace, Arc::clone(&self.grace_ends));
+        let driver = Driver::new(Arc::clone(&shared), tls, &self.limits, *grace_ends.lock());
+        let running = driver.run(self.closing.subscribe());
+        self.tasks.spawn(async move {
+            if running.await == Err(ConnectionError::TimedOut) {
+                *grace_ends.lock() = Instant::now() + grace;
+            }
+        });
         Arc::new(TcpConnection::new(shared, to, certificates))
     }
 }

@@ -3,7 +3,7 @@
 //! The tests run on one thread, so nothing is transmitted between two awaits.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use quorate_replicator::{Bytes, Channel, NodeId, Transport};
@@ -236,4 +236,20 @@ async fn peer_connection_survives_nat_rebinding() {
     pair.relay.rebind();
     pair.first.send(N2, Channel::Entries, large()).unwrap();
     until("the message arrives", || pair.received.count() == 2).await;
+}
+
+test_on_protocols!(client_waits_longer_for_a_silent_node_after_a_timeout, threads = 1, tcp);
+async fn client_waits_longer_for_a_silent_node_after_a_timeout() {
+    let cluster = Cluster::new(crate::cluster::limits());
+    let (node, client) = (cluster.node(1, 1), cluster.client("ops"));
+    node.serve_clients(Arc::new(Lanes(mpsc::channel(1).0)));
+    Receiver::at(&node);
+    let (relay, began) = (Relay::to(node.local_addr()).await, Instant::now());
+    for _ in 0..2 {
+        relay.set_open(true);
+        let link = client.connect(&relay.at.to_string()).await.unwrap();
+        relay.set_open(false);
+        link.closed().await;
+    }
+    assert!(began.elapsed() > Duration::from_secs(5) + cluster.limits.idle_timeout / 2);
 }
