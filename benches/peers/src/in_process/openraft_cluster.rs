@@ -16,8 +16,7 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse, WriteOption,
 };
 use openraft::{Config, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2, ReadPolicy};
 use parking_lot::Mutex;
@@ -95,7 +94,7 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         self.0.append_entries(request).await.map_err(unreachable)
     }
 
@@ -105,7 +104,7 @@ impl RaftNetworkV2<Types> for Link {
         _: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+        Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
@@ -175,7 +174,10 @@ async fn one(leader: &Node, call: Call, payload: &Bytes) {
         }
         Call::Many(count) => {
             let payloads: Vec<_> = (0..count).map(|_| Payload(payload.clone())).collect();
-            let answers = leader.client_write_many(payloads).await.expect("the call succeeds");
+            let answers = leader
+                .client_write_many(payloads, WriteOption::default())
+                .await
+                .expect("the call succeeds");
             let answered = answers.try_fold(0, |answered, answer| async move {
                 answer.expect("the leader is stable");
                 Ok(answered + 1)

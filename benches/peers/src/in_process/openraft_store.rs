@@ -40,7 +40,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Payload, u64, ()>;
+    type Membership = openraft::impls::Membership<u64, ()>;
+    type MembershipEdit = openraft::impls::ChangeMembers<u64, ()>;
+    type Payload = EntryPayload<Payload, Self::Membership>;
     type Entry = DefaultEntryOf<Self>;
     type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>
