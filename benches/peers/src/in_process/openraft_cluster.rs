@@ -172,7 +172,7 @@ async fn one(leader: &Node, call: Call, payload: &Bytes) {
         Call::One => {
             leader.client_write(Payload(payload.clone())).await.expect("the leader is stable");
         }
-        Call::Many(count) => {
+        Call::Many(count) | Call::All(count) => {
             let payloads: Vec<_> = (0..count).map(|_| Payload(payload.clone())).collect();
             let answers = leader
                 .client_write_many(payloads, WriteOption::default())
