@@ -107,7 +107,7 @@ fn missing_right_exits_with_5_in_every_command() {
 fn denied_line_does_not_make_an_import_commit_the_others_one_by_one() {
     let (cluster, _nodes) = with_tenant();
     let line = |key| put_line(if key % 500 == 7 { "bank" } else { "shop" }, key);
-    cluster.place.write("lines", &(0..1000).map(line).collect::<String>());
+    cluster.place.write("lines", (0..1000).map(line).collect::<String>());
     assert_eq!(as_shop(&cluster, "import lines").code, 5);
     assert_eq!(cluster.ok(&["export"]).out.lines().count(), 998);
     let status = cluster.ok(&["status", "-o", "json"]).json();
