@@ -110,7 +110,7 @@ impl<'a> Iterator for Range<'a> {
         } else if rest.is_empty() {
             let next = self.root.first_cells(Bound::Excluded(first.row.key()));
             self.front = next.expect("the last row of the range follows");
-            prefetch::prefetch_cells(self.front);
+            node::prefetch_cells(self.front);
         } else {
             self.front = rest;
         }

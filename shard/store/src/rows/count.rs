@@ -6,8 +6,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use super::Rows;
-use super::node::{Node, end_of, start_of};
-use super::prefetch::prefetch_cells;
+use super::node::{Node, end_of, prefetch_cells, start_of};
 use super::row::RowView;
 
 /// The result of [`ShardView::count`](crate::ShardView::count).

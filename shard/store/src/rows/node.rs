@@ -29,6 +29,11 @@ impl Keyed for Cell {
     }
 }
 
+/// Loads the rows of `cells` into the CPU's cache.
+pub(super) fn prefetch_cells<'a>(cells: impl IntoIterator<Item = &'a Cell>) {
+    cells.into_iter().for_each(|cell| cell.row.prefetch());
+}
+
 /// A subtree. All its leaves have the same depth, and only a root leaf may be empty.
 #[derive(Debug)]
 pub(super) enum Node {

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 
 use super::Rows;
-use super::node::{Cell, Node};
+use super::node::{Cell, Node, prefetch_cells};
 
 /// The most keys of one call: about as many cache misses as a core can have in flight.
 pub(crate) const PREFETCH_KEYS: usize = 16;
@@ -44,11 +44,6 @@ pub(crate) fn prefetch<'a, 'k>(
         }
     }
     found
-}
-
-/// Loads the rows of `cells` into the CPU's cache.
-pub(super) fn prefetch_cells<'a>(cells: impl IntoIterator<Item = &'a Cell>) {
-    cells.into_iter().for_each(|cell| cell.row.prefetch());
 }
 
 #[cfg(test)]
