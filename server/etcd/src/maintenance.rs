@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use quorate::status::GroupStatus;
 use quorate::{Consistency, Health, NodeId};
+use quorate_services::etcd::protocol::{self, KeyRange, Range};
 use tonic::Status;
 
 use crate::messages::{
     AlarmRequest, AuthStatus, Empty, HashRequest, HashResponse, HeaderOnly, Member, MemberList,
-    MemberListRequest, RangeRequest, StatusResponse,
+    MemberListRequest, StatusResponse,
 };
-use crate::range::Pager;
 use crate::tenant::{Tenant, WITHIN};
 use crate::{announce, errors};
 
@@ -100,24 +100,21 @@ pub(crate) async fn defragment(tenant: &Tenant, _: Empty) -> Result<HeaderOnly, 
 
 /// Hashes this node's keys at a revision. The result is comparable only among quorate's nodes.
 pub(crate) async fn hash(tenant: &Tenant, request: HashRequest) -> Result<HashResponse, Status> {
-    let (HashRequest { revision: at }, key) = (request, Bytes::from_static(&[0]));
-    let all = RangeRequest { range_end: key.clone(), key, revision: at, ..Default::default() };
-    let mut pager = Pager::new(RangeRequest { serializable: true, ..all });
-    let mut hasher = crc32fast::Hasher::new();
-    while let Some(pairs) = pager.next(tenant).await? {
-        for it in pairs {
-            let numbers = [it.key.len() as i64, it.created, it.modified, it.version, it.lease];
-            hasher.update(numbers.map(i64::to_be_bytes).as_flattened());
-            hasher.update(&it.key);
-            hasher.update(&it.value);
-        }
+    let mut at = Some(request.revision).filter(|revision| *revision > 0);
+    let (mut hash, mut next, mut revision) = (0, Some(Bytes::from_static(KeyRange::ALL.key)), None);
+    while let Some(key) = &next {
+        let rest = Range { revision: at, ..Range::new(KeyRange { key, ..KeyRange::ALL }) };
+        let (now, page) = tenant.ask(protocol::HASH, &(rest, hash), true).await?;
+        at.get_or_insert(*revision.get_or_insert(now));
+        (hash, next) = page;
+        // Let other tasks run between pages, because a serializable read never yields.
+        tokio::task::yield_now().await;
     }
-    let revision = pager.revision.unwrap_or_default();
     Ok(HashResponse {
-        header: tenant.header(revision),
-        hash: hasher.finalize(),
+        header: tenant.header(revision.unwrap_or_default()),
+        hash,
         compact_revision: tenant.summary(true).await?.1.compacted,
-        hash_revision: if at > 0 { at } else { revision },
+        hash_revision: at.unwrap_or_default(),
     })
 }
 

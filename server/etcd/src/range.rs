@@ -7,7 +7,7 @@ use quorate_client::account::Share;
 use tonic::Status;
 
 use self::pages::gather;
-pub(crate) use self::pages::{Pager, response, stream, translate};
+pub(crate) use self::pages::{response, stream, translate};
 use crate::errors::{COMPACTED, TOO_MANY_REQUESTS};
 use crate::messages::{RangeRequest, RangeResponse};
 use crate::tenant::{Tenant, WITHIN};

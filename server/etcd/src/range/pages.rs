@@ -45,22 +45,22 @@ pub(crate) fn response(header: Option<Header>, page: Page, limit: u64) -> RangeR
 
 /// The position of a read between its pages.
 #[derive(Debug)]
-pub(crate) struct Pager {
+pub(super) struct Pager {
     request: RangeRequest,
     /// The revision of the key space at the first page.
-    pub(crate) revision: Option<i64>,
+    revision: Option<i64>,
     /// The counts so far, and the next key.
     total: Page,
 }
 
 impl Pager {
-    pub(crate) fn new(request: RangeRequest) -> Self {
+    pub(super) fn new(request: RangeRequest) -> Self {
         let total = Page { next: Some(request.key.clone()), ..Page::default() };
         Self { request, revision: None, total }
     }
 
     /// Returns the pairs of the next page, or `None` after the last.
-    pub(crate) async fn next(&mut self, tenant: &Tenant) -> Result<Option<Vec<KeyValue>>, Status> {
+    pub(super) async fn next(&mut self, tenant: &Tenant) -> Result<Option<Vec<KeyValue>>, Status> {
         let Some(key) = &self.total.next else { return Ok(None) };
         if self.revision.is_some() {
             // Let other tasks run between pages, because a serializable read never yields.

@@ -184,3 +184,29 @@ async fn newest_revision_is_listed_whole_although_compactions_overtake_its_pages
     };
     tokio::join!(write, read);
 }
+
+#[tokio::test]
+async fn hash_covers_all_pages_at_its_revision() {
+    let (_served, client) = Served::start().await;
+    client.fill(10_000, |number| vec![7; number % 300]).await;
+    let before = client.range(all()).await.unwrap();
+    let mut expected = crc32fast::Hasher::new();
+    for it in &before.kvs {
+        let numbers =
+            [it.key.len() as i64, it.create_revision, it.mod_revision, it.version, it.lease];
+        expected.update(numbers.map(i64::to_be_bytes).as_flattened());
+        expected.update(&it.key);
+        expected.update(&it.value);
+    }
+    let expected = (expected.finalize(), before.header.unwrap().revision);
+    let hash = async |revision| {
+        let answer = client.call::<HashResponse>("Maintenance/HashKV", HashRequest { revision });
+        answer.await.map(|it| (it.hash, it.hash_revision))
+    };
+    assert_eq!(hash(0).await.unwrap(), expected);
+    let later = client.put("later", "1").await.unwrap();
+    assert_eq!(hash(expected.1).await.unwrap(), expected);
+    assert_ne!(hash(0).await.unwrap().0, expected.0);
+    client.compact(later).await.unwrap();
+    assert_fails(hash(expected.1).await, Code::OutOfRange, "has been compacted");
+}

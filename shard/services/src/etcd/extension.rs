@@ -16,7 +16,7 @@ use crate::etcd::import::{self, IMPORT_KEY};
 use crate::etcd::limits::RENEWALS_MAX;
 use crate::etcd::meter::Meter;
 use crate::etcd::protocol::import::{IMPORT, IMPORTED};
-use crate::etcd::protocol::{self, Follow, KeyRange, Range, Summary};
+use crate::etcd::protocol::{self, Follow, KeyRange, Page, Range, Summary};
 use crate::etcd::rows::{ATTACHED, KEYS, LEASES, META, TABLES, VERSIONS, Version};
 use crate::etcd::{events, leases, legacy, parts, read, sweep, txn};
 
@@ -126,6 +126,10 @@ impl Extension for Etcd {
         if kind != IMPORTED {
             import::check_open(view)?;
         }
+        let page = |range: Range<'_>| {
+            let at = range.revision.unwrap_or(revision);
+            head.check_readable(at).map(|()| read::page(view, &range, at))
+        };
         match kind {
             IMPORTED => {
                 let key: &ByteString = decode_body(body)?;
@@ -138,10 +142,12 @@ impl Extension for Etcd {
                 write_body(answer, &(revision, Summary { compacted, swept, bytes, history_bytes }));
             }
             protocol::PAGE => {
-                let range: Range<'_> = decode_body(body)?;
-                let at = range.revision.unwrap_or(revision);
-                head.check_readable(at)?;
-                write_body(answer, &(revision, read::page(view, &range, at)));
+                write_body(answer, &(revision, page(decode_body(body)?)?));
+            }
+            protocol::HASH => {
+                let (range, crc) = decode_body(body)?;
+                let Page { pairs, next, .. } = page(range)?;
+                write_body(answer, &(revision, (read::continue_crc(crc, &pairs), next)));
             }
             protocol::READ => write_body(answer, &(revision, txn::read(body, view, head)?)),
             protocol::EVENTS => {

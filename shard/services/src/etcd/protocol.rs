@@ -58,6 +58,13 @@ pub const LEASE: u16 = 254;
 /// Query: returns the ids of all leases.
 pub const LEASES: u16 = 255;
 
+/// Query: for `(Range, crc: u32)`, continues the CRC-32 over the pairs of the first page. Returns
+/// the new CRC, and the key at which the next page begins, if there is one.
+pub const HASH: u16 = 257;
+
+/// The organisation and the name of the key space in which the members announce their URLs.
+pub const URLS_NAMESPACE: (&str, &str) = ("quorate", "etcd-urls");
+
 /// The history and the size of a key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

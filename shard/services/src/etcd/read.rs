@@ -80,6 +80,23 @@ pub(crate) fn page(view: ShardView<'_>, range: &Range<'_>, revision: i64) -> Pag
     page
 }
 
+/// Continues a CRC-32 over `pairs`. Operators compare the result between nodes, so it must not
+/// change.
+pub(crate) fn continue_crc(crc: u32, pairs: &[KeyValue]) -> u32 {
+    // One long run is hashed several times faster than its short pieces.
+    let mut bytes = Vec::with_capacity(pairs.iter().map(KeyValue::bytes).sum());
+    for pair in pairs {
+        let numbers =
+            [pair.key.len() as i64, pair.created, pair.modified, pair.version, pair.lease];
+        bytes.extend_from_slice(numbers.map(i64::to_be_bytes).as_flattened());
+        bytes.extend_from_slice(&pair.key);
+        bytes.extend_from_slice(&pair.value);
+    }
+    let mut hasher = crc32fast::Hasher::new_with_initial(crc);
+    hasher.update(&bytes);
+    hasher.finalize()
+}
+
 /// Counts the keys that are live now, and undoes the creations and deletes after `revision`.
 /// Returns `None` if there are so many later writes that a scan is faster.
 fn count(view: ShardView<'_>, keys: KeyRange<'_>, revision: i64) -> Option<Page> {
