@@ -9,6 +9,7 @@ use data_encoding::HEXLOWER;
 use quorate::frame::SessionId;
 use quorate::kv::{Entry, OrgPage, OrgReadOptions, PageToken, ReadOptions, Scan};
 use quorate::{Kv, ShardKey};
+use quorate_services::etcd::protocol::URLS_NAMESPACE;
 
 use crate::cli::ExportArgs;
 use crate::exit::{Exit, Failure};
@@ -183,7 +184,12 @@ impl Export<'_> {
             }
             uses => {
                 let uses = uses.map_err(|error| read_failure(kv, error))?.into_iter();
-                let missed = uses.filter(|(name, _)| !NOT_MISSED.contains(&&**name));
+                let missed = uses.filter(|(name, it)| {
+                    let is_only_urls = name == "etcd"
+                        && it.namespaces == 1
+                        && (it.first.org(), it.first.namespace()) == URLS_NAMESPACE;
+                    !NOT_MISSED.contains(&&**name) && !is_only_urls
+                });
                 Vec::from_iter(missed.map(|(name, it)| match it.namespaces - 1 {
                     0 => format!("the data of `{name}` in {}", it.first),
                     more => format!("the data of `{name}` in {} and {more} more", it.first),

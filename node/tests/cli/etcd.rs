@@ -69,6 +69,18 @@ fn dev_prints_the_endpoint_and_counts_its_requests() {
 }
 
 #[test]
+fn export_misses_the_keys_of_etcd_clients_but_not_the_urls_of_the_members() {
+    let cluster = Cluster::new(3, "raft").with_patient_client();
+    open_api(&cluster);
+    let mut nodes = cluster.serve_all();
+    let address = address(&mut nodes[0]);
+    wait_until(|| cluster.ok(&["namespace", "list"]).out.contains("quorate/etcd-urls"));
+    cluster.ok(&["export"]);
+    until_available(&address, "put", &json!({ "key": "YQ==" }));
+    refused(&Ended::of(cluster.command(&["export"])), 1, &["the data of `etcd`"]);
+}
+
+#[test]
 fn restore_keeps_the_keys_and_compacts_the_lost_revisions() {
     let cluster = Cluster::new(1, "raft").with_patient_client();
     open_api(&cluster);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate::config::EtcdConfig;
 use quorate::{HttpTls, NodeId, ShardKey};
+use quorate_services::etcd::protocol::URLS_NAMESPACE;
 use tonic::{Code, Status};
 
 use crate::messages::{PutRequest, RangeRequest};
@@ -36,7 +37,7 @@ pub(crate) fn own_url(config: &EtcdConfig, address: SocketAddr) -> Option<String
 }
 
 fn key_space(shared: &Arc<Shared>) -> Option<Tenant> {
-    let shard = ShardKey::new("quorate", "etcd-urls").expect("both names are valid");
+    let shard = ShardKey::new(URLS_NAMESPACE.0, URLS_NAMESPACE.1).expect("both names are valid");
     Some(Tenant::new(Arc::clone(shared), shared.node.as_ref()?.kv().clone(), shard, None))
 }
 
