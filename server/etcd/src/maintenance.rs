@@ -105,7 +105,8 @@ pub(crate) async fn hash(tenant: &Tenant, request: HashRequest) -> Result<HashRe
     while let Some(key) = &next {
         let rest = Range { revision: at, ..Range::new(KeyRange { key, ..KeyRange::ALL }) };
         let (now, page) = tenant.ask(protocol::HASH, &(rest, hash), true).await?;
-        at.get_or_insert(*revision.get_or_insert(now));
+        revision.get_or_insert(now);
+        at = at.or(revision);
         (hash, next) = page;
         // Let other tasks run between pages, because a serializable read never yields.
         tokio::task::yield_now().await;
