@@ -3,7 +3,7 @@
 //! The sweep visits the versions up to the compacted revision in order, a few in each batch, and
 //! removes the predecessor of each. Its work is thus proportional to the writes, not to the keys.
 
-use quorate_shard::{Refusal, ShardContext, ShardView, Update};
+use quorate_shard::{Refusal, ShardContext, Update};
 
 use crate::etcd::grace;
 use crate::etcd::head::{Head, NO_TARGET, SWEEP_KEY, schedule_sweep};
@@ -13,9 +13,6 @@ use crate::etcd::rows::{KEYS, META, Stored, VERSIONS, Version, encode_place};
 
 /// The most versions of one key space that the sweep visits in one batch.
 const VISITS_MAX: usize = 10_000;
-
-/// How many visits share one prefetch.
-const PREFETCHED: usize = 32;
 
 /// How long compacted versions stay, unless room is short. Without it, a watcher that keeps up
 /// would lose the events that a compaction overtakes in their own batch.
@@ -39,10 +36,7 @@ pub(crate) fn step(context: &mut ShardContext<'_>) -> Result<(), Refusal> {
     context.remove(META, SWEEP_KEY);
     let mut head = Head::load(context.view());
     let last = grace::expired(context.view()).unwrap_or(i64::MAX).min(head.revision);
-    for visits in 0..VISITS_MAX.min(context.removals_left()) {
-        if visits % PREFETCHED == 0 {
-            prefetch_predecessors(context.view(), &head);
-        }
+    for _ in 0..VISITS_MAX.min(context.removals_left()) {
         context.count_removals(1);
         let next = Stored::from(context.view(), head.cursor).next().map(|stored| stored.version);
         match next {
@@ -66,14 +60,6 @@ pub(crate) fn step(context: &mut ShardContext<'_>) -> Result<(), Refusal> {
         }
     }
     head.store(context)
-}
-
-/// Loads what the next visits remove into the CPU's cache, so that their cache misses overlap.
-fn prefetch_predecessors(view: ShardView<'_>, head: &Head) {
-    let next = Stored::from(view, head.cursor).take(PREFETCHED).map(|stored| stored.version);
-    let due = next.take_while(|version| version.place.revision <= head.released);
-    let places = Vec::from_iter(due.map(|version| encode_place(version.previous)));
-    view.get_many(VERSIONS, &places).for_each(drop);
 }
 
 fn visit(context: &mut ShardContext<'_>, head: &mut Head, version: &Version) {
