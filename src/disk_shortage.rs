@@ -9,7 +9,7 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 pub(crate) fn describe(status: &Status, metrics: &Metrics) -> Option<String> {
     if metrics.damage.remedy == Some(Remedy::RemoveSetAside) {
         return Some(
-            "the node needs the room that the directories `damaged-N` take on its disk".into(),
+            "the node needs the space that the directories `damaged-N` take on its disk".into(),
         );
     }
     let SpaceMetrics { checkpoint_bytes, reserved_bytes, missing_bytes, log_holder, .. } =
@@ -33,7 +33,7 @@ pub(crate) fn describe(status: &Status, metrics: &Metrics) -> Option<String> {
         let only = format!("only {} MiB are free on the disk", free >> 20);
         return match holder {
             Some(holder) => Some(format!(
-                "in the last ten minutes, the disk had too little room to keep the log for \
+                "in the last ten minutes, the disk had too little free space to keep the log for \
                  {holder}; {} MiB are free",
                 free >> 20
             )),
@@ -56,7 +56,7 @@ const fn mib(bytes: u64) -> u64 {
 
 fn name(holder: LogHolder, status: &Status) -> String {
     match holder {
-        LogHolder::DamagedCheckpoint => "the rebuilding of a damaged checkpoint".into(),
+        LogHolder::DamagedCheckpoint => "the rebuilding of a corrupt checkpoint".into(),
         LogHolder::Retention => "subscribers (`[retain]`)".into(),
         LogHolder::Backup => "a running backup".into(),
         LogHolder::Peer => match furthest_behind(status) {

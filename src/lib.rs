@@ -167,8 +167,8 @@ mod readme {}
 mod manual {
     #[doc = include_str!("../docs/access.md")]
     mod access {}
-    #[doc = include_str!("../docs/cluster.md")]
-    mod cluster {}
+    #[doc = include_str!("../docs/membership.md")]
+    mod membership {}
     #[doc = include_str!("../docs/changes.md")]
     mod changes {}
     #[doc = include_str!("../docs/database.md")]

@@ -225,7 +225,7 @@ impl ProblemKind {
                  peers, which may take no writes until it is ready."
             }
             (Self::DataDamaged, Remedy::FreeSpace) => {
-                "Keep the node running: it cannot store a new checkpoint beside the damaged one. \
+                "Keep the node running: it cannot store a new checkpoint beside the corrupt one. \
                  Enlarge the volume, or delete other files such as an earlier `damaged-N`. Also \
                  check the free inodes and the owner of the files."
             }
@@ -235,8 +235,8 @@ impl ProblemKind {
                  or without a quorum with `quorate kv list --local`."
             }
             (Self::DataDamaged, Remedy::Replace) => {
-                "The log is damaged too, but the peers do not need this node. Restart it. If it \
-                 does not start, see \"Replace a node\" in docs/operating.md."
+                "The log is corrupt too, but the peers do not need this node. Restart it. If it \
+                 does not start, see \"Replace a node\" in docs/membership.md."
             }
             (Self::DiskSpaceLow, Remedy::RemoveSetAside) => {
                 "Move them to another volume, or enlarge this one. Deleting them is safe if the \
@@ -285,15 +285,15 @@ impl ProblemKind {
                  process runs the handler, and that no call of it hangs."
             }
             Self::EffectFailing => {
-                "The node tries again, and later effects of the namespace wait. Mend what the \
-                 handler needs, or give the effect up with `quorate type drop-effect`."
+                "The node tries again, and later effects of the namespace wait. Fix what the \
+                 handler needs, or drop the effect with `quorate type drop-effect`."
             }
             Self::SubscriptionFailed => {
                 "Its handler gets no more frames, and the log names the cause. The program must \
                  drop the subscription, and start another."
             }
             Self::DataDamaged => {
-                "Keep the node and its peers running while it checks and mends its files. An \
+                "Keep the node and its peers running while it checks and repairs its files. An \
                  embedding program must open it again when its metrics say `needs_restart`."
             }
             Self::DamageMended => {
@@ -301,8 +301,8 @@ impl ProblemKind {
                  data directory once this node is ready."
             }
             Self::ScrubFailing => {
-                "The node may miss damage meanwhile. Check the disk, its free space and the owner \
-                 of the files; the node tries again."
+                "The node may miss corruption meanwhile. Check the disk, its free space and the \
+                 owner of the files; the node tries again."
             }
             Self::BackupOverdue => "The status and the logs of the nodes name the reason.",
             Self::BackupFailing => {
@@ -347,7 +347,7 @@ impl ProblemKind {
                 "Stop the node that is wrong, run `quorate repair --group GROUP` on its machine, \
                  and start it. Correct the program if it is not deterministic. If a disk was \
                  rolled back, do not repair: see \"A cluster that has lost writes\" in \
-                 docs/damage.md."
+                 docs/troubleshooting.md."
             }
             Self::ValueNotStorable => {
                 "The value takes no commands, and the log grows until the disk is full. Start a \
@@ -358,8 +358,8 @@ impl ProblemKind {
                  their data directories before they start again."
             }
             Self::ValidatorEquivocated => {
-                "It lies, runs twice, or was started from a copy of its disk. Remove it, or mend \
-                 the cause and change its key. `quorate audit` verifies the evidence."
+                "It is malicious, runs twice, or was started from a copy of its disk. Remove it, \
+                 or fix the cause and change its key. `quorate audit` verifies the evidence."
             }
             Self::ClientsStalled => {
                 "Look for clients that are paused or cut off, or that leave a watch unread."

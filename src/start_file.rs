@@ -24,7 +24,7 @@ pub(crate) fn read(config: &Config, name: &str) -> Result<Option<String>, OpenEr
 
 pub(crate) fn corrupt(name: &str) -> OpenError {
     let problem = format!(
-        "{name} is damaged, and has no intact copy; in a cluster, let this node join with an empty \
+        "{name} is corrupt, and has no intact copy; in a cluster, let this node join with an empty \
          directory; otherwise restore a backup"
     );
     OpenError::Corrupt { problem }

@@ -132,7 +132,7 @@ spec:
             httpGet: { path: /readyz, port: https, scheme: HTTPS }
             periodSeconds: 5
             timeoutSeconds: 5
-          # Suffices for a state of 19 MiB. docs/operating.md has the rule for more.
+          # Suffices for a state of 19 MiB. docs/hardware.md has the rule for more.
           resources:
             requests:
               cpu: 500m

@@ -117,7 +117,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A validator of {{ $labels.job }} has voted or proposed twice."
-          description: "The status names it. Remove it, or mend the cause and change its key."
+          description: "The status names it. Remove it, or fix the cause and change its key."
 
       - alert: QuorateClientsStalled
         expr: quorate_problem{kind="clients_stalled"} == 1
@@ -236,7 +236,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "A node of {{ $labels.job }} has damaged data that it has not mended."
+          summary: "A node of {{ $labels.job }} has corrupt data that it has not repaired."
           description: "`quorate status` names the nodes, and what to do."
 
       - alert: QuorateDamageMended
@@ -244,7 +244,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A node of {{ $labels.job }} has mended a damaged file."
+          summary: "A node of {{ $labels.job }} has repaired a corrupt file."
           description: "`quorate status` names the nodes, and what to do."
 
       - alert: QuorateScrubFailing
@@ -414,7 +414,7 @@ groups:
         expr: quorate_log_short_of_space == 1
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has no room for the log of: {{ $labels.holder }}."
+          summary: "{{ $labels.instance }} has no free space for the log of: {{ $labels.holder }}."
           description: "Enlarge the volume. Its status names a peer that lags."
 
       - alert: QuorateDiskSpaceLow
@@ -479,4 +479,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A certificate on {{ $labels.instance }} expires."
-          description: "Its renewal is overdue. See “Certificates” in docs/operating.md."
+          description: "Its renewal is overdue. See docs/certificates.md."

@@ -38,7 +38,7 @@ Exit codes:
   0  success
   1  a problem was found: a bad line, a rejected frame, a missing key, a failed condition
   2  invalid command line, configuration or input file; nothing was done
-  3  the data directory cannot be used: damaged, foreign, in use, not writable
+  3  the data directory cannot be used: corrupt, foreign, in use, not writable
   4  the node refused or stopped: out of space, overloaded, no decision in time
   5  access was denied: the client's principal lacks a right
 

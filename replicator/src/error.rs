@@ -471,7 +471,7 @@ pub enum OpenError {
         problem: String,
     },
     /// The stored log or checkpoint is corrupt.
-    #[error("stored data is damaged: {problem}")]
+    #[error("stored data is corrupt: {problem}")]
     Corrupt {
         /// The corruption, its location, and what to do.
         problem: String,
@@ -545,7 +545,8 @@ pub enum CloseError {
     /// A single node with types or a database could not make its last checkpoint.
     #[error(
         "the node has closed without its last checkpoint: {reason}; nothing is lost, but the next \
-         start applies commands again, so start and close this program before an edited one"
+         start applies commands again, so start and close this program before you deploy a code \
+         change"
     )]
     NoCheckpoint {
         /// Why the checkpoint has failed.

@@ -85,7 +85,7 @@ async fn attempt(
         let decided = listener.newcomer.lock().decide(&answers, settings.may_found(), &mut random);
         let reason = match decided {
             Ok(it) if it.founders.contains(&it.node) && has_set_data_aside => {
-                "this node has set its damaged data aside, and waits for a member of its cluster"
+                "this node has set its corrupt data aside, and waits for a member of its cluster"
                     .into()
             }
             Ok(it) if it.founders == [it.node] && began.elapsed() < LISTENING_TIME => {

@@ -85,7 +85,7 @@ async fn recovery_keeps_the_log_up_to_the_first_damage_that_no_checkpoint_covers
             damaged.iter().for_each(|value| damage(&config, value));
             let report = recover(&config).unwrap();
             let missing = &report.groups[0].missing;
-            assert!(missing.as_ref().unwrap().contains("is damaged at byte"), "{missing:?}");
+            assert!(missing.as_ref().unwrap().contains("is corrupt at byte"), "{missing:?}");
             assert_eq!(kept(config).await, expected, "{driver}, {damaged:?}");
         }
     }

@@ -121,7 +121,7 @@ async fn kill_old_program(makes_checkpoint: bool) -> tempfile::TempDir {
 #[track_caller]
 fn assert_names_the_version(error: &NodeError) {
     let message = error.to_string();
-    assert!(message.contains("changed program version") && !message.contains("damaged"), "{error}");
+    assert!(message.contains("changed program version") && !message.contains("corrupt"), "{error}");
 }
 
 #[tokio::test]

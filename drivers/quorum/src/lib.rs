@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The protocol is Tendermint, using Malachite's core behind a private interface. Signatures, the
-//! journal, catch-up, encoding and node identity are implemented by quorate. See `docs/quorum.md`
+//! journal, catch-up, encoding and node identity are implemented by quorate. See `docs/drivers.md`
 //! for guarantees and operation.
 //!
 //! 1. A batch is decided when a quorum of the voting power precommits to it in one round. Those

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Consensus comes from tikv's `raft`, behind a private wrapper that this crate calls the *core*.
-//! The log, encoding, identity and membership are quorate's own. See `docs/raft.md` for guarantees
-//! and operation.
+//! The log, encoding, identity and membership are quorate's own. See `docs/drivers.md` for
+//! guarantees and operation.
 //!
 //! 1. An entry is committed when it is durable on a majority of the voters. While a member is
 //!    replaced, both the old and the new majority are required.

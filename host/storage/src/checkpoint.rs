@@ -491,7 +491,7 @@ impl CheckpointStore {
             Ok(staged) => staged,
             Err(CheckpointError::Missing { .. }) => return Err(lost("missing".to_owned())),
             Err(CheckpointError::Damaged { what, .. }) => {
-                return Err(lost(format!("damaged: {what}")));
+                return Err(lost(format!("corrupt: {what}")));
             }
             Err(error) => return Err(error),
         };

@@ -223,7 +223,7 @@ impl Inventory {
         if how != Check::Report {
             self.write_item(name, &content)?;
         }
-        let what = if found[wrong] == Content::Missing { "missing" } else { "damaged" };
+        let what = if found[wrong] == Content::Missing { "missing" } else { "corrupt" };
         Ok((!was_interrupted).then(|| format!("{} is {what}", files[wrong])))
     }
 }

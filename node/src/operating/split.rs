@@ -13,7 +13,7 @@ use crate::terminal::escape::escaped;
 /// What to do about a split.
 pub(crate) const ADVICE: &str = "Writes to one part never reach the other. Take the nodes of one \
     part out of service, and add new ones to the other; see “Lost quorum” in docs/backup.md. If \
-    only the replies of your program differ, see docs/mistakes.md instead.";
+    only the replies of your program differ, see docs/troubleshooting.md instead.";
 
 /// The views of one group.
 type Views<'a> = [(NodeId, &'a GroupStatus)];

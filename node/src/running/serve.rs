@@ -239,7 +239,7 @@ impl<'a> Service<'a> {
         let restart = match tasks.is_empty() {
             true => Ok(None),
             false => {
-                Err(Failure::data("a checkpoint is damaged; start the node again to replace it"))
+                Err(Failure::data("a checkpoint is corrupt; start the node again to replace it"))
             }
         };
         self.tasks = Tasks::new(tasks);
@@ -271,7 +271,7 @@ impl<'a> Service<'a> {
                 _ => self.tasks.start(opened),
             }
             if !status.problems.is_empty() && node.metrics().damage.needs_restart {
-                break ("a damaged checkpoint, which the next start replaces", restart);
+                break ("a corrupt checkpoint, which the next start replaces", restart);
             }
             if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
                 certificates_at = Instant::now();

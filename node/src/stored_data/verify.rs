@@ -36,7 +36,7 @@ pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<
             let mut parts = Vec::from_iter(reports.iter().map(as_text));
             parts.extend(reports.iter().filter_map(|it| {
                 Some(format!(
-                    "edited       this program does not reproduce the log of {} below its \
+                    "code change  this program does not reproduce the log of {} below its \
                      checkpoint, which a start does not need: {}",
                     it.group,
                     it.outdated_log.as_ref()?

@@ -287,8 +287,8 @@ fn corrupt_log_segment_is_refused_and_named() {
     let number = segment.to_str().unwrap().rsplit_once('-').unwrap().1.trim_start_matches('0');
     let name = format!("of segment {number}:");
     let name = name.as_str();
-    refused(&place.run(&["verify", small[0], small[1]]), 3, &["damaged", name]);
-    refused(&place.run(&["export", small[0], small[1]]), 3, &["damaged", name]);
+    refused(&place.run(&["verify", small[0], small[1]]), 3, &["corrupt", name]);
+    refused(&place.run(&["export", small[0], small[1]]), 3, &["corrupt", name]);
 
     fs::write(&segment, &whole).unwrap();
     let exported = place.run(&["export", small[0], small[1]]);

@@ -273,7 +273,7 @@ async fn changed_program_restores_only_a_backup_from_after_the_checkpoint() {
         repository.backup(node.replicator().as_ref(), &options).await.unwrap();
         let message = restore("changed", 10).await.unwrap_err().to_string();
         assert!(message.contains("changed program version"), "{message}");
-        assert!(!message.contains("damaged"), "{message}");
+        assert!(!message.contains("corrupt"), "{message}");
 
         let (config, mut consent) =
             (small(Config::in_dir(place.path(round))), RestoreOptions::default());

@@ -222,7 +222,7 @@ fn refused_switch_reports_the_cause_and_changes_nothing() {
 
     let manifest = fs::read(place.data().join("MANIFEST")).unwrap();
     fs::write(place.data().join("MANIFEST"), b"nothing").unwrap();
-    refused(&["--to", "raft"], 3, &["MANIFEST is damaged", "restore it from a backup"]);
+    refused(&["--to", "raft"], 3, &["MANIFEST is corrupt", "restore it from a backup"]);
     fs::write(place.data().join("MANIFEST"), manifest).unwrap();
 
     let mut command = place.bare();

@@ -83,7 +83,7 @@ fn only_voter_keeps_its_state_for_the_advised_export_and_moves_no_file() {
     new.ok("import saved");
     assert_eq!([new.ok("kv get a/b k"), new.ok("kv get a/b later")], [VALUE, "v"]);
     node.kill();
-    refused(&Ended::of(cluster.serve_command(1)), 3, &["is damaged", "backup"]);
+    refused(&Ended::of(cluster.serve_command(1)), 3, &["is corrupt", "backup"]);
     assert!(!data(&cluster).join("damaged-1").exists());
 }
 

@@ -1,4 +1,4 @@
-//! Nodes with exactly the disk and the memory that `docs/operating.md` asks for.
+//! Nodes with exactly the disk and the memory that `docs/hardware.md` asks for.
 //!
 //! `LOAD_SECONDS` sets the time of each of the five loads. The test prints the peak use.
 

@@ -1,4 +1,4 @@
-//! Copies a running etcd into an unused key space. `docs/etcd-move.md` is the manual.
+//! Copies a running etcd into an unused key space. `docs/etcd.md` is the manual.
 //!
 //! A *pass* reads the source and the target in key order, and writes only what differs. The same
 //! procedure thus copies the keys, resumes an interrupted import, and verifies the result. The

@@ -1,4 +1,4 @@
-//! The mistakes in the table of `docs/encoding.md` that need no operator's command.
+//! Mistakes in a replicated type (see `docs/state.md`) that need no operator's command.
 
 mod upgrades;
 

@@ -84,7 +84,7 @@ async fn greet(node: Arc<Node>, connecting: Connecting, mut handshake: Handshake
         biased;
         greeted = tokio::time::timeout(within, admit(&node, connecting)) => greeted,
         Ok(()) = &mut handshake.displaced => {
-            let reason = "the handshake was dropped to make room for other connections \
+            let reason = "the handshake was dropped in favour of other connections \
                 (limits.handshakes_max)";
             Ok(Err(Some(reason.to_owned())))
         }

@@ -28,7 +28,7 @@ pub enum IntroductionRefusal {
         problem: &'static str,
     },
     /// The node runs no driver, because its data is corrupt.
-    #[error("its data is damaged, and it waits for a quorum of the other nodes")]
+    #[error("its data is corrupt, and it waits for a quorum of the other nodes")]
     Damaged,
     /// The node is closing.
     #[error("the node is shutting down")]

@@ -21,7 +21,7 @@
 //! 6. A client is not a peer. A [`NetworkClient`] dials nodes, and opens [`Lane`]s to the handler
 //!    passed to [`NetworkTransport::serve_clients`].
 //!
-//! `docs/transport.md` describes the trust model and the purpose of each limit.
+//! `SECURITY.md` describes the trust model, and `docs/config.md` each limit.
 //!
 //! ```
 //! # use quorate_replicator::{ClusterId, NodeId, Transport};

@@ -54,7 +54,7 @@ pub(crate) fn pair(
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, &'static str> {
     let key = provider.key_provider.load_private_key(key).map_err(|_| {
-        "the key is damaged, too short or of an unsupported kind; use RSA with 2,048 to 8,192 \
+        "the key is corrupt, too short or of an unsupported kind; use RSA with 2,048 to 8,192 \
          bits, ECDSA with P-256, P-384 or P-521, or Ed25519"
     })?;
     let matches = |der: &CertificateDer<'static>| {

@@ -1,7 +1,7 @@
 //! The TCP transport, for networks that do not carry UDP. It uses TLS 1.3, and the same identities,
 //! settings and limits as the QUIC transport.
 //!
-//! This module multiplexes streams over one TCP connection. `docs/transport.md` compares the two
+//! This module multiplexes streams over one TCP connection. `docs/hardware.md` compares the two
 //! transports.
 //!
 //! ```

@@ -11,8 +11,8 @@ use super::view::View;
 use super::voting_status::VotingStatus;
 use crate::keys::Keys;
 
-const WAY_OUT: &str = "start them with their data and keys, or, if those are lost, see \"A cluster \
-                       that cannot decide\" in docs/quorum.md";
+const WAY_OUT: &str = "start them with their data and keys, or, if those are lost, see \"No \
+                       quorum\" in docs/troubleshooting.md";
 
 /// The sources of a status report.
 pub(super) struct StatusReport<'a> {

@@ -120,7 +120,7 @@ impl LogRange {
                 Err(LogError::Trimmed { .. }) => return Err(self.missing()),
                 Err(error) if error.is_damage() => {
                     let problem =
-                        "the log is damaged; repeat the backup once the node has mended it";
+                        "the log is corrupt; repeat the backup once the node has repaired it";
                     return Err(BackupSourceError::new(problem));
                 }
                 Err(error) => return Err(BackupSourceError::new(error)),

@@ -100,7 +100,7 @@ impl CheckedPairs {
             return Ok(());
         }
         Err(RestoreError::new(
-            "the checkpoint is damaged: its pairs do not match its digests; restore this node from \
+            "the checkpoint is corrupt: its pairs do not match its digests; restore this node from \
              another one or from a backup",
         ))
     }

@@ -7,7 +7,7 @@ use quorate_storage::CheckpointError;
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The stream is corrupt.
-    #[error("the snapshot is damaged before byte {at}: {what}; it must be sent again")]
+    #[error("the snapshot is corrupt before byte {at}: {what}; it must be sent again")]
     Damaged {
         /// The stream offset at which the corruption was detected.
         at: u64,

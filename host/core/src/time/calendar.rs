@@ -62,8 +62,8 @@ impl Calendar {
         if now >= self.undated_until {
             tracing::warn!(
                 "the date of batch {index} is {} s from this node's clock; if this repeats \
-                 while the links have room, synchronise the validators' clocks, which a restore \
-                 to a moment needs",
+                 although the network is not congested, synchronise the validators' clocks, which \
+                 a restore to a moment needs",
                 skew_ms / 1000
             );
         }

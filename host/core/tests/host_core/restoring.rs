@@ -58,7 +58,7 @@ fn corrupt_value_is_not_restored() {
             match self::read(pairs) {
                 Ok(count) => assert!(count == 1 && which != damaged, "{which}, {damaged:?}"),
                 Err(problem) => {
-                    assert!(which == damaged && problem.contains("is damaged"), "{problem}");
+                    assert!(which == damaged && problem.contains("is corrupt"), "{problem}");
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! What a node does about damaged files. `docs/damage.md` has the rules.
+//! What a node does about corrupt files. Decision 0078 has the rules.
 //!
 //! [`policy`] decides whether a node gives up data. These modules gather its facts, and act:
 //!

@@ -60,7 +60,7 @@ pub(crate) fn open_stopped(
         |it: &GroupStores| it.checkpoints.latest().is_some_and(|it| it.position.is_empty());
     if let Some(group) = stores.groups.iter().position(is_lost) {
         let problem = format!(
-            "the checkpoint of g{group} was damaged, and is set aside; start the node, which gets \
+            "the checkpoint of g{group} was corrupt, and is set aside; start the node, which gets \
              a snapshot from its peers, or restore a backup"
         );
         return Err(OpenError::Corrupt { problem });

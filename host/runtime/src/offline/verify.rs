@@ -84,7 +84,7 @@ impl Offline<'_> {
     pub(crate) fn verify(&self) -> Result<Vec<VerifyReport>, OpenError> {
         let stores = self.open(DataMode::ReadOnly)?;
         if let Some(finding) = opening::check(&stores)?.first() {
-            return Err(corrupt(format!("{finding}; the next start mends it")));
+            return Err(corrupt(format!("{finding}; the next start repairs it")));
         }
         let Stores { directory, log, mut groups } = stores;
         Notes::of(&directory).for_start(self.config.all_groups())?;

@@ -35,7 +35,7 @@ pub enum CheckpointError {
     },
     /// The file is corrupt.
     #[error(
-        "checkpoint {path} is damaged: {what}; restore the data directory from a backup or, in a \
+        "checkpoint {path} is corrupt: {what}; restore the data directory from a backup or, in a \
          cluster, remove it and let this node join as a new member"
     )]
     Damaged {
@@ -133,7 +133,7 @@ impl CheckpointError {
     /// itself.
     pub(crate) fn finding(&self) -> String {
         match self {
-            Self::Damaged { path, what } => format!("{path} is damaged: {what}"),
+            Self::Damaged { path, what } => format!("{path} is corrupt: {what}"),
             Self::NoSnapshot { reset, .. } => format!("the snapshot at index {reset} is lost"),
             error => error.to_string(),
         }

@@ -44,7 +44,7 @@ pub enum DataDirError {
     )]
     NoLog,
     /// The manifest is corrupt.
-    #[error("the MANIFEST is damaged ({what}): restore it from a backup")]
+    #[error("the MANIFEST is corrupt ({what}): restore it from a backup")]
     Damaged {
         /// A description of the problem.
         what: String,

@@ -233,7 +233,7 @@ impl Examination<'_> {
         room::check_files(&*directory.data, CHECKPOINT_DIR, room::FILES_FOR_CHECKPOINT)
             .map_err(disk_error("create the files for a new checkpoint"))?;
         let paths = checkpoints.iter().map(|it| checkpoint_path(it.group));
-        directory.set_aside().take(paths).map_err(disk_error("set a damaged checkpoint aside"))?;
+        directory.set_aside().take(paths).map_err(disk_error("set a corrupt checkpoint aside"))?;
         for DamagedCheckpoint { group, has_whole_log, cause, .. } in checkpoints {
             if has_whole_log {
                 coverage.checkpoints.remove(&group.number());

@@ -241,7 +241,7 @@ impl Scrubber {
         };
         if !is_intact {
             write_manifest(&*self.root, &self.manifest)?;
-            self.unreported.push(format!("{MANIFEST} is damaged or missing"));
+            self.unreported.push(format!("{MANIFEST} is corrupt or missing"));
         }
         Ok(())
     }

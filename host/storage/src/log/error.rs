@@ -23,7 +23,7 @@ pub enum LogError {
     },
     /// Durable data is corrupt. Unlike a torn tail, it is never truncated silently.
     #[error(
-        "the log is damaged at byte {offset} of segment {segment}{}: {what}; in a cluster, let \
+        "the log is corrupt at byte {offset} of segment {segment}{}: {what}; in a cluster, let \
          this node join with an empty directory; otherwise restore a backup, or go on with the \
          intact part with `quorate recover`; for \
          replicated types, that needs your own binary",
@@ -82,8 +82,8 @@ pub enum LogError {
     /// The disk is full, or the open file limit is reached. No write was accepted. The log accepts
     /// writes again once the shortage ends.
     #[error(
-        "the log has no room: enlarge the volume, delete files outside the data directory, or \
-         raise the limit on open files; the log then recovers by itself"
+        "the log has no free space: enlarge the volume, delete files outside the data directory, \
+         or raise the limit on open files; the log then recovers by itself"
     )]
     Full,
     /// The queue is full. No write was accepted.
@@ -144,7 +144,7 @@ impl LogError {
     pub(crate) fn finding(&self) -> String {
         match self {
             Self::Corrupt { segment, offset, what, .. } => {
-                format!("segment {segment} of the log is damaged at byte {offset}: {what}")
+                format!("segment {segment} of the log is corrupt at byte {offset}: {what}")
             }
             error => error.to_string(),
         }

@@ -44,7 +44,7 @@ impl Log {
     fn set_aside_through(&mut self, last: u32) -> bool {
         let (old, set_aside) = {
             let state = &mut *self.shared.state();
-            let damage = state.damage.as_ref().expect("a segment is damaged");
+            let damage = state.damage.as_ref().expect("a segment is corrupt");
             if damage.failure.is_some() {
                 return false;
             }
@@ -58,7 +58,7 @@ impl Log {
             self.spares.forget(old.len());
         }
         let state = &mut *self.shared.state();
-        let damage = state.damage.as_mut().expect("a segment is damaged");
+        let damage = state.damage.as_mut().expect("a segment is corrupt");
         match failure {
             None => damage.segments.retain(|it| *it > last),
             Some(_) => state.files.extend(old),

@@ -98,7 +98,7 @@ impl Shared {
         let failure = self.state().damage.as_mut().and_then(|it| it.failure.take());
         // The wrapping keeps an error of the device from counting as further damage.
         let failure =
-            failure.map(io::Error::other).map(LogError::io("set a damaged segment aside"));
+            failure.map(io::Error::other).map(LogError::io("set a corrupt segment aside"));
         failure.map_or(Ok(()), Err)
     }
 

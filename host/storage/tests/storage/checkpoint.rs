@@ -265,7 +265,7 @@ fn verify_detects_a_changed_pair_in_valid_pages() {
     file.write_at(0, &std::fs::read(&path).unwrap()).unwrap();
     let error = verify(&disk).unwrap_err();
     assert!(
-        error.to_string().contains("is damaged: its pairs do not match its digests"),
+        error.to_string().contains("is corrupt: its pairs do not match its digests"),
         "{error}"
     );
 }
@@ -734,7 +734,7 @@ fn reset_without_its_snapshot_is_refused() {
             // The page was free.
             Ok(recovered) => assert!(recovered && page > 0),
             Err(CheckpointError::NoSnapshot { reset: 4, found, .. }) => {
-                assert!(found.contains("damaged") || found.contains("incomplete"), "{found}");
+                assert!(found.contains("corrupt") || found.contains("incomplete"), "{found}");
             }
             Err(error) => panic!("page {page}: {error}"),
         }

@@ -409,7 +409,7 @@ fn log_that_cannot_set_a_segment_aside_goes_on_and_tries_again() {
     while node.log.maintain().unwrap() {}
     disk.set_out_of_files(false);
     let failure = node.write(Record::State("<vote>".into())).unwrap_err();
-    assert!(failure.to_string().contains("set a damaged segment aside"), "{failure}");
+    assert!(failure.to_string().contains("set a corrupt segment aside"), "{failure}");
     while node.log.maintain().unwrap() {}
     assert_eq!(node.scrub().log, None);
     has_log_from(&disk.fork(Keep::None), 24);

@@ -31,7 +31,7 @@ and fencing tokens jump, and further backups need a new location.";
 
 pub(crate) const RECOVER_HELP: &str = "\
 Examples:
-  quorate recover --accept-other-outcomes g0/7/5be1a3c0      a single node, after an edit
+  quorate recover --accept-other-outcomes g0/7/5be1a3c0      a single node, after a code change
   quorate recover --config n1/node.toml --survivor n1 --accept-data-loss
 
 Name a survivor only if most disks are lost for good. Stop all nodes, and choose the one \

@@ -271,7 +271,7 @@ async fn abandoned_queries_give_up_their_slots() {
         running += usize::from(abandon().await.contains("it still runs"));
     }
     echo.within(PATIENCE).query(false).await.unwrap();
-    while !abandon().await.contains("their callers have given up") {}
+    while !abandon().await.contains("their callers have timed out") {}
     drop(held);
     echo.within(PATIENCE).query(true).await.unwrap();
     node.close().await.unwrap();

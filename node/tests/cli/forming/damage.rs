@@ -39,7 +39,7 @@ fn node_that_has_lost_an_entry_joins_again_only_if_it_may_and_a_quorum_confirms(
     for setting in ["QUORATE_NODE_REJOIN_IF_DAMAGED", "QUORATE_NODE_CREATE_IF_MISSING"] {
         let mut command = machines.command("c", 2);
         command.env(setting, "false");
-        refused(&Ended::of(command), 3, &["the log is damaged"]);
+        refused(&Ended::of(command), 3, &["the log is corrupt"]);
     }
 
     let (mut first, mut damaged) = (machines.start("a", 0), machines.start("c", 2));
@@ -66,7 +66,7 @@ fn running_node_replaces_its_checkpoint_and_mends_its_log() {
     observer
         .wait_for("a checkpoint", |told| (told.first()?.groups[0].checkpoint > 0).then_some(()));
     fs::remove_file(machines.place.path("a/checkpoint/g0.redb")).unwrap();
-    node.wait_for("because of a damaged checkpoint");
+    node.wait_for("because of a corrupt checkpoint");
     node.wait_for("damage_mended");
 
     damage(&machines, "a/log/segment-0000000001", VALUE);

@@ -239,7 +239,7 @@ impl AccessState {
         };
         decode().ok_or_else(|| {
             RestoreError::new(
-                "the access policy is damaged; restore this node from another one or from a backup",
+                "the access policy is corrupt; restore this node from another one or from a backup",
             )
         })
     }

@@ -117,7 +117,7 @@ impl<'a> ShardLoader<'a> {
         extension.check_row(table, key, bytes).map_err(|problem| {
             let (shard, name) = (&self.shard, extension.name());
             RestoreError::new(format!(
-                "a row of {name} in shard {shard} cannot be used: {problem}; if it is damaged, \
+                "a row of {name} in shard {shard} cannot be used: {problem}; if it is corrupt, \
                  restore this node from another one or from a backup"
             ))
         })
@@ -142,7 +142,7 @@ impl<'a> ShardLoader<'a> {
 
 pub(crate) fn damaged(what: &str, shard: &ShardKey) -> RestoreError {
     RestoreError::new(format!(
-        "the {what} of shard {shard} is damaged or missing; restore this node from another one or \
+        "the {what} of shard {shard} is corrupt or missing; restore this node from another one or \
          from a backup"
     ))
 }

@@ -135,7 +135,7 @@ fn number(what: &str, value: &[u8], max: u64) -> Result<u64, RestoreError> {
     let number = value.try_into().ok().map(u64::from_le_bytes).filter(|number| *number <= max);
     number.ok_or_else(|| {
         RestoreError::new(format!(
-            "the {what} is damaged; restore this node from another one or from a backup"
+            "the {what} is corrupt; restore this node from another one or from a backup"
         ))
     })
 }

@@ -48,7 +48,7 @@ impl<'a> ValueLoader<'a> {
     pub(crate) fn catalog(&mut self, value: &[u8]) -> Result<(), RestoreError> {
         let catalog: Catalog = envelope::decode_nested(value, CATALOG_DEPTH_MAX).map_err(|_| {
             RestoreError::new(
-                "the list of types is damaged; restore this node from another one or from a backup",
+                "the list of types is corrupt; restore this node from another one or from a backup",
             )
         })?;
         for (name, active) in &catalog.active {

@@ -153,7 +153,7 @@ pub(crate) fn read_key(key: &[u8]) -> Result<CheckpointKey<'_>, RestoreError> {
     parse_key(key).ok_or_else(|| {
         RestoreError::new(format!(
             "it holds the key \"{}\", which is not a shard key; was it made by another state \
-             machine, or is it damaged?",
+             machine, or is it corrupt?",
             key.escape_ascii()
         ))
     })

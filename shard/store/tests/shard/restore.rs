@@ -122,7 +122,7 @@ fn checkpoint_with_pairs_out_of_order_is_refused() {
     for order in orders {
         let listed: Vec<_> = order.iter().map(|index| pairs[*index].clone()).collect();
         let error = harness.machine.restore(&mut Listed(listed.into_iter())).unwrap_err();
-        assert!(error.to_string().contains("acme/orders is damaged"), "{order:?}: {error}");
+        assert!(error.to_string().contains("acme/orders is corrupt"), "{order:?}: {error}");
     }
 }
 

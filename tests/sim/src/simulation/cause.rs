@@ -40,7 +40,7 @@ impl Cause {
             ),
             Self::Unstable => (
                 "a hash table or a lock that the encoding cannot handle",
-                "change the field that the problem names; see docs/encoding.md",
+                "change the field that the problem names; see docs/state.md",
             ),
             Self::Unstorable => (
                 "a value that a checkpoint would not restore as it is",

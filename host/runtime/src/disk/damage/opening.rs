@@ -50,7 +50,7 @@ impl Mender<'_> {
                 Err(failure.unwrap_or_else(|| open_error(error)))
             }
             (Err(error), Some(OpenError::Corrupt { problem })) => Err(OpenError::Corrupt {
-                problem: format!("{problem}. The node cannot mend that: {error}"),
+                problem: format!("{problem}. The node cannot repair that: {error}"),
             }),
             (Err(error), failure) => Err(failure.unwrap_or_else(|| open_error(error))),
         }

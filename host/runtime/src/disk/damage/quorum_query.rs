@@ -81,7 +81,7 @@ impl Inbound for Asker {
     fn peer(&self, _: NodeId, _: PeerState) {}
 
     fn bulk(&self, _: NodeId, _: BulkOffer) -> Result<Box<dyn BulkSink>, String> {
-        Err("the data of this node is damaged".into())
+        Err("the data of this node is corrupt".into())
     }
 }
 

@@ -225,7 +225,7 @@ impl Scrub {
 
     fn report(&mut self, now: Duration, findings: Vec<String>) {
         for finding in findings {
-            tracing::warn!("found damage in the data directory: {finding}");
+            tracing::warn!("found corruption in the data directory: {finding}");
             self.metrics.found += 1;
             (self.metrics.last, self.forget_at) = (Some(finding), now + REPORTED_FOR);
         }

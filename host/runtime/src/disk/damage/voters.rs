@@ -21,7 +21,7 @@ pub(super) fn read(inventory: &Inventory) -> io::Result<Option<Powers>> {
     let parse = |bytes: Vec<u8>| {
         let powers: Option<_> = String::from_utf8_lossy(&bytes).lines().map(voter).collect();
         powers
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{NAME} is damaged")))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{NAME} is corrupt")))
     };
     inventory.read(NAME)?.map(parse).transpose()
 }

@@ -201,7 +201,7 @@ async fn fail(direction: (Kind, Kind), every: u64) {
             Err(error) => {
                 let message = error.to_string();
                 assert!(
-                    !message.contains("damaged"),
+                    !message.contains("corrupt"),
                     "I/O error reported as corruption: {message}"
                 );
                 assert_eq!(kind, stopped.from, "{context}: {message}");

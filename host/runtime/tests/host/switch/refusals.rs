@@ -158,7 +158,7 @@ async fn refuses_a_corrupt_directory() {
     let whole = std::fs::read(&manifest).unwrap();
     std::fs::write(&manifest, &whole[1..]).unwrap();
     let (_, message) = refused(&home, Kind::Local, &SwitchOptions::default());
-    assert!(message.contains("MANIFEST is damaged"), "{message}");
+    assert!(message.contains("MANIFEST is corrupt"), "{message}");
     std::fs::write(&manifest, whole).unwrap();
     assert_eq!(names(&path), before);
     home.switch(Kind::Local, &SwitchOptions::default()).unwrap();

@@ -188,7 +188,7 @@ fn must_02_only_a_last_block_above_the_watermark_counts_as_torn() {
             assert!(matches!(opened, Err(LogError::Corrupt { .. })), "{path} {sector}");
         }
     }
-    assert!(shrunk > 0, "the last block looks torn when it is damaged");
+    assert!(shrunk > 0, "the last block looks torn when it is corrupt");
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Scrape {
         )?;
         to.counters(
             "quorate_damage_found",
-            "Damaged files that the node has found.",
+            "Corrupt files that the node has found.",
             single(metrics.damage.found),
         )?;
         to.counters(
@@ -285,7 +285,7 @@ impl Scrape {
         ];
         to.gauges(
             "quorate_log_short_of_space",
-            "Whether the disk had too little room for this holder's log in the last ten minutes.",
+            "Whether the disk lacked free space for this holder's log in the last ten minutes.",
             holders
                 .map(|(name, it)| (label("holder", name), u64::from(space.log_holder == Some(it)))),
         )?;

@@ -87,7 +87,7 @@ fn member(observed: &Observation, node: NodeId) -> Option<Finding> {
         return Some(warning(
             format!("{node} does not respond."),
             "The cluster tolerates fewer failures without it. Start the node, or check the \
-             network. If its disk is lost, see “Replace a node” in docs/operating.md.",
+             network. If its disk is lost, see “Replace a node” in docs/membership.md.",
         ));
     }
     let lag = observed.lag_of(node).filter(|lag| *lag > LAG_BATCHES_MAX)?;

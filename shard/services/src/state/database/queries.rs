@@ -68,7 +68,7 @@ impl Queries for LocalQueries {
         let mut stage = "it waited while 16 other queries ran";
         let answer = async {
             let _slot = self.slots.acquire().await.ok()?;
-            stage = "it waited for queries that still run although their callers have given up";
+            stage = "it waited for queries that still run although their callers have timed out";
             let thread = Arc::clone(&self.threads).acquire_owned().await.ok()?;
             stage = "it still runs";
             let readers = Arc::clone(&self.readers);

@@ -130,7 +130,7 @@ impl Mover<'_> {
         }
         if source.bytes > room.saturating_add(target.bytes) {
             let reason = format!(
-                "the namespace has {} bytes, and the group has room for {room}; raise the state \
+                "the namespace has {} bytes, and the group has {room} free; raise the state \
                  limit",
                 source.bytes
             );

@@ -212,7 +212,7 @@ fn essential_writes_leave_the_last_spare() {
     assert!(allows(1).allows_essential && !allows(0).allows_essential);
 }
 
-/// The figures are those of `docs/operating.md`.
+/// The figures are those of `docs/hardware.md`.
 #[test]
 fn size_in_the_manual_takes_writes_with_any_number_of_groups() {
     for groups in [1, 2, 64, 1024, u64::from(quorate_replicator::limits::GROUPS_MAX)] {
