@@ -1,7 +1,7 @@
 //! Limits how much of a node's memory and time each principal uses, across all ports.
 //!
 //! Each principal has an *account* of several budgets. If it exhausts one, its calls wait, but
-//! those of other principals do not. Its stalled clients are disconnected to make room for its
+//! those of other principals do not. Its stalled clients are disconnected to free capacity for its
 //! other clients. `docs/access.md` lists the limits.
 
 mod budget;

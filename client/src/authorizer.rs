@@ -50,8 +50,8 @@ impl Authorizer {
 
     /// Creates an authorizer. `shards` must belong to the state machine of `backend`.
     ///
-    /// Once the node knows of a rule, a read fails unless the node can confirm that it has every
-    /// change of the rules that is older than `staleness_max`.
+    /// Once the node knows of an access rule, a read fails unless the node can confirm that its
+    /// copy of the rules is at most `staleness_max` old.
     pub fn new(
         backend: Arc<dyn Backend>,
         shards: &Shards,

@@ -1,7 +1,8 @@
 //! Both ends of a [`Request::BackupWithOrigin`] lane.
 //!
-//! The node sends the head, the origin, each chunk, and then `None`, every one in a
-//! `Result`. The client stores them, so a request cannot make the node write anywhere.
+//! The node sends the backup's head, its origin, each chunk, and finally `None`. Each message is
+//! wrapped in a `Result`. The client stores the backup, so a request cannot make the node write any
+//! file.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -256,7 +256,7 @@ impl Drop for End {
         let mut table = self.0.lock();
         table.ended = true;
         let mut calls = Vec::from_iter(std::mem::take(&mut table.calls));
-        // The callers then repeat their requests in the same order.
+        // Fail the calls in their original order, so that the callers retry in that order.
         calls.sort_unstable_by_key(|(number, _)| *number);
         for (_, call) in calls {
             let is_queued = call.message.is_some();

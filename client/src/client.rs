@@ -119,7 +119,8 @@ impl Client {
         };
         let network = config.transport.dialler(identity, config.limits());
         let network = network.map_err(|error| ClientError::Identity(error.to_string()))?;
-        // A genesis identifies the history by itself, and its validators may lie about timelines.
+        // With a genesis, ignore the timelines that nodes report: the genesis already identifies
+        // the history, and a Byzantine validator could report a false timeline.
         let timelines =
             if genesis.is_some() { Timelines::ignored() } else { Timelines::compared() };
         let nodes = KnownNodes::new(config.nodes.clone(), &config.seeds);
@@ -138,8 +139,8 @@ impl Client {
             }
         };
         let status = link.status();
-        // A client that confirms answers skips this check, or a single lying node could keep it
-        // from connecting.
+        // A client that confirms answers skips this check. Otherwise a single malicious node could
+        // keep it from connecting.
         if genesis.is_some() && !config.confirm_answers && !status.members_may_lie() {
             links.close();
             network.close().await;
@@ -195,13 +196,15 @@ impl Client {
         Ok(Self { network, shared, kv, event_store })
     }
 
-    /// Returns the replicator, which has the same contract as that of an embedded node, and keeps
-    /// the client connected. Its status describes the connected node.
+    /// Returns the replicator, which has the same contract as that of an embedded node.
+    ///
+    /// The client stays connected while the replicator exists. Its status describes the connected
+    /// node.
     pub fn replicator(&self) -> Arc<dyn Replicator> {
         Arc::clone(&self.shared) as _
     }
 
-    /// Returns a payload to [`propose`](Self::propose). This is [`Proposal::new`].
+    /// Creates a proposal to pass to [`propose`](Self::propose). Shorthand for [`Proposal::new`].
     pub fn frame(&self, namespace: &ShardKey, payload: impl Into<Bytes>) -> Proposal {
         Proposal::new(namespace, payload)
     }
@@ -221,7 +224,8 @@ impl Client {
         self.shared.session.decide_proposal(proposal).await
     }
 
-    /// Lets all nodes forget the frames up to `cursor`, which `Stateless` keeps until then.
+    /// Lets all nodes delete the frames up to `cursor`. The `Stateless` state machine keeps every
+    /// frame for subscribers until this call releases it.
     ///
     /// # Errors
     ///
@@ -234,8 +238,8 @@ impl Client {
         self.replicator().release(cursor).await
     }
 
-    /// Returns the layer below the [replicator](Self::replicator), for a caller that numbers its
-    /// own frames.
+    /// Returns the low-level interface beneath the [replicator](Self::replicator), for a caller
+    /// that manages its own session and frame ids.
     pub fn backend(&self) -> Arc<dyn Backend> {
         Arc::clone(&self.shared.remote) as _
     }
@@ -265,7 +269,8 @@ impl Client {
         State::new(self.kv.clone(), namespace)
     }
 
-    /// Iterates over the values of a type in all namespaces. This needs the right to read them all.
+    /// Iterates over the values of the replicated type `T` in all namespaces. The client needs the
+    /// right to read every namespace.
     pub fn states<T: Replicated>(&self) -> States<T> {
         States::new(self.kv.clone())
     }
@@ -400,7 +405,7 @@ impl Client {
     ///
     /// Cancel safe: call it again to wait until the connection is closed.
     pub async fn close(&self) {
-        // Only a node can fail to close.
+        // Closing a client never fails; only a node returns this error.
         let _ = self.shared.close().await;
     }
 }

@@ -46,11 +46,12 @@ pub struct ClientConfig {
     pub genesis_file: Option<PathBuf>,
     /// Whether the client accepts the result of a write or a read only if validators with more than
     /// a third of the voting power return the same result. This needs `genesis_file` and `groups`.
-    /// The client also dials the validators that `nodes` lacks.
+    /// The client also connects to validators that are not listed in `nodes`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub confirm_answers: bool,
-    /// The key with which this client proves its name to validators, as written by `quorate access
-    /// keygen`. Access rules under driver `quorum` need it, and a genesis with signed frames.
+    /// The key with which this client proves its name to validators, as written by
+    /// `quorate access keygen`. Access rules under driver `quorum` need this key, and also a
+    /// genesis that requires signed frames.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signing_key_file: Option<PathBuf>,
     /// The latest known validator change of each group from `g0` on, as `quorate audit` prints it
@@ -62,8 +63,8 @@ pub struct ClientConfig {
     pub known_changes: Vec<Tip>,
     /// The number of groups in the cluster.
     ///
-    /// Defaults to the number that the first connected node reports. If that node lies, the client
-    /// rejects all other nodes.
+    /// Defaults to the number that the first connected node reports. If a malicious node reports a
+    /// wrong number, the client rejects all other nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<u32>,
     /// The transport that the nodes use.

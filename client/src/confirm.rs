@@ -7,8 +7,8 @@
 //! ```
 //!
 //! 1. Every call goes to all validators at once, so a silent one delays nothing.
-//! 2. An error that only describes its node needs a quorum. Otherwise a liar and one overloaded
-//!    node could fail a call that the others would serve.
+//! 2. An error that only describes its node needs a quorum. Otherwise one Byzantine node and one
+//!    overloaded node could fail a call that the others would serve.
 //! 3. Without an agreement, the outcome of a write is unknown, and a read is unavailable.
 
 mod contacts;

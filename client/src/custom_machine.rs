@@ -1,8 +1,8 @@
 //! Keeps the requests of keys, locks and events away from a custom state machine.
 //!
-//! Such a machine may give any payload a meaning, so a node cannot recognise a put by its bytes. A
-//! client therefore marks the proposals that are meant for the machine, and the node refuses all
-//! others. A database needs no mark, because it recognises its own frames.
+//! A custom state machine may give any payload a meaning, so a node cannot recognise a key-value
+//! put by its bytes. A client therefore marks the proposals that are meant for the machine, and the
+//! node refuses unmarked ones. A database needs no mark, because it recognises its own frames.
 
 use quorate_replicator::ProposeError;
 use quorate_shard::access::Attributed;

@@ -1,8 +1,8 @@
 //! Executes the calls that arrive on a lane, and sends their answers.
 //!
 //! The lane's task reads all requests that have arrived, starts them together, and sends all ready
-//! answers in one write. Linearizable gets that are read together share one read barrier, and
-//! proposals one [list](crate::proposal_list).
+//! answers in one write. Linearizable gets that arrive together share one read barrier. Proposals
+//! that arrive together go to the backend as one [list](crate::proposal_list).
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -48,7 +48,8 @@ const CAPACITY_MARGIN: Duration = Duration::from_secs(10);
 /// Executes the calls of one lane. It has no handle that could bypass the rights of its client.
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
-    /// The backend of `client`, if there is one.
+    /// The backend that executes the calls. If `client` is set, this is its backend, which enforces
+    /// the access rules.
     backend: Arc<dyn Backend>,
     /// `None` with a low-level state machine, which has neither namespaces nor access rules.
     client: Option<Authorizer>,
@@ -69,14 +70,14 @@ pub(crate) enum LaneEnd {
     Lane(#[from] LaneError),
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// The stage of the node admits no calls.
+    /// The node serves no calls in its current life-cycle stage.
     #[error("{reason}")]
     NotAdmitted { reason: &'static str },
     #[error("a call has waited for capacity beyond its deadline")]
     NoCapacity,
     #[error("the client does not read its answers")]
     Evicted,
-    /// The client does not read its backup.
+    /// A backup timed out because the client stopped reading it.
     #[error(transparent)]
     Stalled(#[from] Elapsed),
     #[error("unexpected request on a subscription lane")]
@@ -192,7 +193,8 @@ impl Dispatcher {
                         running.extend(self.propose(&mut list));
                     }
                     let Some(call) = self.enlist(call, &mut list) else { continue };
-                    // Proposals keep their order.
+                    // Start the collected proposals before this call, so that proposals keep their
+                    // order.
                     running.extend(self.propose(&mut list));
                     let Some(capacity) = self.try_admit(&call) else {
                         waiting = Some(Box::pin(self.admit(call)));
@@ -233,7 +235,8 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Adds a plain proposal to `list`, and returns any other call.
+    /// Adds a `Request::Propose` to `list` if it can start without waiting. Otherwise returns the
+    /// call, which the caller must admit separately.
     fn enlist(&self, call: Call, list: &mut ProposalList) -> Option<Call> {
         match (call.request, &self.client) {
             (Request::Propose(frame), Some(client))
@@ -330,7 +333,8 @@ impl Dispatcher {
         if !self.life.stage().admits(true) && request.is_proposal() {
             let held = async move {
                 let began = tokio::time::Instant::now();
-                // The client gives up first, and reports a timeout as at any node without a quorum.
+                // The client times out first, and reports a timeout as at any node without a
+                // quorum.
                 if self.life.admit(true, within.saturating_add(HOLD_MARGIN)).await.is_err() {
                     return protocol::answer(
                         number,

@@ -76,7 +76,7 @@ into_error!(ClientError);
 pub struct StatusError(pub(crate) LinkError);
 
 impl StatusError {
-    /// Creates the error for a `node` that has not answered at `address` `within` the time.
+    /// Creates the error for a `node` at `address` that did not answer before the timeout `within`.
     pub const fn timed_out(node: NodeId, address: String, within: Duration) -> Self {
         Self(LinkError::NoAnswer { node, address, within })
     }

@@ -10,7 +10,7 @@ use crate::protocol::{
     self, Malformed, Parts, Received, Request, WITH_ADDED_GROUPS, WITH_NEW_NOTICES,
 };
 
-/// Why a feed delivers no message.
+/// Why a streaming lane could not be opened, or could not deliver its next message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FeedError {
     #[error("the request is too large: {bytes} bytes")]

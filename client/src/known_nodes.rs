@@ -8,10 +8,11 @@ use quorate_replicator::NodeId;
 
 use crate::link::Link;
 
-/// Clones share what they learn.
+/// The nodes that a client can dial, with their addresses. Clones share one table.
 #[derive(Clone, Debug)]
 pub(crate) struct KnownNodes {
-    /// Addresses of unknown nodes. A client without any learns no list of members.
+    /// Configured addresses without a node id, at which the client asks for the members. Without
+    /// seeds, the client ignores the member lists that nodes report.
     pub(crate) seeds: Arc<[String]>,
     nodes: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
@@ -29,12 +30,13 @@ impl KnownNodes {
         self.nodes.lock().get(&node).cloned()
     }
 
-    /// Takes the address at which `link` has reached its node.
+    /// Records the address at which `link` has reached its node.
     pub(crate) fn add(&self, link: &Link) {
         self.nodes.lock().insert(link.node, link.address.clone());
     }
 
-    /// Takes the members that the node of `link` reports. A node that is no member reports none.
+    /// Replaces the known nodes with the members that the node of `link` reports, if the client has
+    /// seeds. A node that is not a member reports an empty list, which replaces nothing.
     pub(crate) fn learn(&self, link: &Link) {
         if self.seeds.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! The rules of older protocol versions.
+//! Detects nodes with older protocol versions, which the client must treat differently.
 
 use quorate_replicator::LogTime;
 use tokio::time::Instant;
@@ -7,10 +7,12 @@ use crate::decoder::decode_all;
 use crate::link::Link;
 use crate::protocol::Request;
 
-/// Returns whether the node is alone with old data. Its history gets an id only with a write, which
-/// upgrades the data.
+/// Returns whether the node is the only member, and has data from before protocol version 6.
+///
+/// That data has no history id. It gets one only with a write, which also upgrades the data.
 pub(crate) async fn is_old_copy(link: &Link, deadline: Instant) -> bool {
-    // Only batches of frames advance the log time. A new Raft group has an entry without them.
+    // A log time above zero shows that the group has data. Only batches with frames advance it,
+    // whereas even a new Raft group has a log entry.
     let is_alone_with_data = link.status().groups.first().is_some_and(|group| {
         group.members.len() + group.learners.len() == 1 && group.log_time > LogTime::ZERO
     });
@@ -22,8 +24,8 @@ pub(crate) async fn is_old_copy(link: &Link, deadline: Instant) -> bool {
     matches!(versions.as_deref(), Some([Some(..6), ..]))
 }
 
-/// Returns whether groups of these protocol versions may be on a node of 0.1.5, which answers a
-/// release by closing the lane.
+/// Returns whether a node whose groups have these protocol versions may run quorate 0.1.5. That
+/// version does not know `Request::Release`, and closes the lane when it gets one.
 pub(crate) fn may_not_know_release(versions: &[Option<u8>]) -> bool {
     versions.iter().max() == Some(&Some(6))
 }

@@ -18,11 +18,11 @@ use crate::link_error::LinkError;
 use crate::protocol::{Notice, Request, TIMEOUT_MAX};
 use crate::transport::Network;
 
-/// The releases whose nodes lack requests that this client sends.
+/// The node versions that this client refuses, because they do not know requests that it sends.
 const RELEASES_TOO_OLD: [&str; 5] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4"];
 
-/// The name and the capabilities of the first driver that a client has met. Later links reuse them
-/// instead of asking.
+/// Caches the name and the capabilities of the driver, as the first node has reported them. Later
+/// links reuse them instead of asking again.
 pub(crate) type Stated = OnceLock<(String, Option<Capabilities>)>;
 
 /// Lanes reserved for calls, pages and notices. The rest are available for subscriptions.
@@ -79,7 +79,7 @@ impl Link {
         let calls = Calls::start(lane().await?, &mut tasks);
         let pages = Calls::start(lane().await?, &mut tasks);
         let mut notices = Feed::open(lane().await?, &Request::Watch).await?;
-        // Asking now saves a round trip.
+        // Request the capabilities before the first status arrives, which saves a round trip.
         let early = match stated.get() {
             None if let Ok(lane) = link.open_lane().await => {
                 Feed::open(lane, &Request::Capabilities).await.ok()
@@ -199,7 +199,8 @@ impl Link {
         self.status.borrow().groups.get(group.number() as usize)?.leader
     }
 
-    /// Returns the members whose addresses the node has reported. A status follows each change.
+    /// Returns the members whose addresses the node has reported. The node sends a status after
+    /// each change of this list.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, String> {
         self.members.borrow().clone()
     }
@@ -251,7 +252,7 @@ async fn capabilities(
     stated.ok_or(LinkError::NoCapabilities { node })
 }
 
-/// Adds the timeline to a status.
+/// Sets the timeline of every group in `status`. The node sends it in a separate notice.
 fn in_timeline(mut status: Status, timeline: Option<Timeline>) -> Status {
     status.groups.iter_mut().for_each(|group| group.timeline = timeline.unwrap_or_default());
     status

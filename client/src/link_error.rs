@@ -18,7 +18,8 @@ pub(crate) enum LinkError {
     NoAddress { node: NodeId },
     #[error("{node}: {cause}")]
     Connect { node: NodeId, cause: ConnectError },
-    /// The client does not know which node is at the address of a seed.
+    /// The connection to a seed address failed. The message names no node, because the client does
+    /// not know which node is there.
     #[error(transparent)]
     ConnectToSeed(ConnectError),
     #[error(

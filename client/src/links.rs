@@ -178,12 +178,14 @@ impl Links {
         Ok(link)
     }
 
-    /// Opens an additional link, which also stays while its node has no quorum.
+    /// Opens an additional link. Unlike with `open_secondary`, it stays open while its node has no
+    /// quorum.
     pub(crate) async fn open_lasting(&self, node: NodeId) -> Result<Arc<Link>, LinkError> {
         self.without_events().one(node).await
     }
 
-    /// Like `open_lasting`, at another address. If that works, all later links use it.
+    /// Like `open_lasting`, but dials `address`. On success, later links to `node` use that
+    /// address.
     pub(crate) async fn open_at(
         &self,
         node: NodeId,
@@ -194,7 +196,8 @@ impl Links {
         Ok(link)
     }
 
-    /// Listeners get events only from the main link.
+    /// Returns a dialler that discards the events of its links. Listeners must get events only from
+    /// the main link.
     fn without_events(&self) -> Dialler {
         Dialler { events: broadcast::Sender::new(1), ..self.dialler.clone() }
     }
@@ -288,7 +291,7 @@ enum AbandonedLink {
 /// Why there is no node to call.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoLink {
-    /// Holds the reason that the client's health shows.
+    /// No node is reachable. The client's health shows the same reason.
     #[error("{0}")]
     Unreachable(String),
     #[error("the client was closed")]
@@ -360,7 +363,8 @@ impl LinkManager {
                 true => self.dialler.best().await,
                 false => self.dialler.any(self.leader, &last).await,
             };
-            // The seeds tell a new client where the nodes are, and an old one where they have gone.
+            // From the seeds, a new client learns the addresses of the nodes. After a failure, it
+            // asks again in case the nodes have moved.
             let asks_seeds = !self.dialler.nodes.seeds.is_empty() && (is_first || has_failed);
             let asked = if asks_seeds { self.dialler.ask_seeds().await } else { Ok(()) };
             let opened = known().await.map_err(|problem| match asked {

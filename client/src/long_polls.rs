@@ -1,7 +1,7 @@
 //! The long polls of watches and waiting queries: their encoding, and the node's side.
 //!
-//! A long poll travels as a [query](crate::protocol::Request::Query). So does the cancellation
-//! of a poll, which frees its slot.
+//! A long poll is sent as a [query](crate::protocol::Request::Query). The client cancels a poll
+//! with another query, which frees the poll's slot on the node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

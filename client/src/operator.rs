@@ -36,7 +36,8 @@ impl Operator {
         !matches!(self, Self::NotRequired)
     }
 
-    /// Returns the backend whose status the client sees. An operator needs the approvals in it.
+    /// Returns the backend whose status the client sees. An operator gets the unfiltered status,
+    /// because it needs to see the approvals of membership changes.
     pub(crate) fn view<'a>(&'a self, authorized: &'a dyn Backend) -> &'a dyn Backend {
         if let Self::Yes(node) = self { &**node } else { authorized }
     }

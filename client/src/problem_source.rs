@@ -4,7 +4,8 @@ use std::fmt::Debug;
 
 use quorate_replicator::Problem;
 
-/// Finds the problems of a node, which its backend alone does not know.
+/// Lists the current problems of a node. The service needs this because the backend alone does not
+/// know them all.
 pub trait ProblemSource: Debug + Send + Sync {
     /// Returns the present problems. This must not block.
     fn problems(&self) -> Vec<Problem>;

@@ -1,4 +1,4 @@
-//! Why a client does not believe a node's proof.
+//! Why a client rejects a node's proof.
 
 use quorate_certificate::{BodyKind, HistoryError, Malformed, Tip};
 use quorate_replicator::{GroupId, NodeId, ReadError};
@@ -22,12 +22,13 @@ pub(crate) enum InvalidProof {
     NoFrames { height: u64, kind: BodyKind },
     #[error("the proof is for another frame")]
     OtherFrame,
-    /// The proof may be valid for validators that the client does not know yet.
+    /// The proof failed with the known validators, and the client could not fetch newer ones. It
+    /// may be valid for validators that the client does not know yet.
     #[error("{problem}; cannot fetch validator changes: {cause}")]
     ChangesUnknown { problem: Box<Self>, cause: Box<ChangesError> },
 }
 
-/// Why a node has not proved the changes of the validators.
+/// Why the client could not fetch and verify the validator changes from a node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChangesError {
     #[error("the node did not answer")]

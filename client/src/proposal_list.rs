@@ -1,4 +1,7 @@
-//! The proposals that a lane has read together. They are charged and proposed as one list.
+//! Batches the proposals that arrive together on a lane.
+//!
+//! The whole list reserves memory from the budgets and calls the backend once, which costs less
+//! than doing so for each proposal.
 
 use std::time::Duration;
 
@@ -13,13 +16,13 @@ const BYTES_MAX: usize = 256 << 10;
 /// A call's shares of two budgets: the one for all clients, and that of its principal's account.
 pub(crate) type Capacity = (Share, Share);
 
-/// Returns the bytes to charge to an account for calls with these `bytes`. They count twice,
-/// because the node copies a frame to add the principal's name.
+/// Returns how much to charge to an account for `calls` calls with a total size of `bytes`. The
+/// bytes count twice, because the node copies each frame to add the principal's name.
 pub(crate) const fn weight(calls: usize, bytes: usize) -> usize {
     2 * bytes + 1024 * calls
 }
 
-/// Proposals with the same timeout that have not begun.
+/// Proposals that have been read but not yet passed to the backend. All have the same timeout.
 #[derive(Debug, Default)]
 pub(crate) struct ProposalList {
     pub(crate) frames: Vec<Frame>,
@@ -27,12 +30,12 @@ pub(crate) struct ProposalList {
     pub(crate) calls: ListedCalls,
 }
 
-/// The calls of a list, and their capacity.
+/// The calls behind the frames of a list, and the budget shares that they hold.
 #[derive(Debug, Default)]
 pub(crate) struct ListedCalls {
-    /// The number and the size of each call, by the index of its frame.
+    /// The call number and the size in bytes of each call, indexed like the frames.
     pub(crate) all: Vec<(u64, usize)>,
-    /// The number and the total size of those without an answer.
+    /// How many calls have no answer yet. `bytes` is their total size.
     unanswered: usize,
     bytes: usize,
     pub(crate) capacity: Capacity,
@@ -48,13 +51,15 @@ impl ProposalList {
     pub(crate) fn try_cover(&mut self, bytes: usize, common: &Budget, own: &Budget) -> bool {
         let (calls, bytes) = (self.calls.unanswered + 1, self.calls.bytes + bytes);
         let capacity = &mut self.calls.capacity;
-        // Growing the shares in steps saves most turns at the budgets, which all lanes share.
+        // Round up to a power of two, so that most calls need not touch the budgets, for which the
+        // lanes contend.
         let step = |amount: usize| if calls == 1 { amount } else { amount.next_power_of_two() };
         own.try_cover(&mut capacity.1, step(weight(calls, bytes)))
             && common.try_cover(&mut capacity.0, step(bytes))
     }
 
-    /// Adds a call that the list [accepts](Self::accepts) and [covers](Self::try_cover).
+    /// Adds a call. First check it with [`accepts`](Self::accepts), and reserve its capacity with
+    /// [`try_cover`](Self::try_cover).
     pub(crate) fn push(&mut self, (number, bytes): (u64, usize), frame: Frame, within: Duration) {
         self.within = within;
         self.frames.push(frame);
@@ -79,15 +84,15 @@ impl ListedCalls {
     }
 }
 
-/// A list whose frames are proposed.
+/// A list that has been passed to the backend, and still has unanswered calls.
 pub(crate) struct RunningList<'a> {
     calls: ListedCalls,
     results: Proposals<'a>,
 }
 
-/// Some answers of a list.
+/// The answers of a list that became ready together, and the rest of the list.
 pub(crate) struct Answered<'a> {
-    /// Each with the number of its call.
+    /// The call number and the result of each answered call.
     pub(crate) answers: Vec<(u64, Result<Decision, ProposeError>)>,
     /// `None` once all calls are answered.
     pub(crate) rest: Option<RunningList<'a>>,

@@ -64,11 +64,12 @@ const REUSED_BYTES_MAX: usize = 4 << 10;
 /// can have as many changes as a frame can delete keys.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// The call number of a [`Request::Watch`]. A client that sends 0 does not understand added groups.
+/// A feature flag, sent in the call number of a [`Request::Watch`]: the client understands groups
+/// that were added to a running cluster. Older clients send 0.
 pub(crate) const WITH_ADDED_GROUPS: u64 = 1;
 
-/// The timeout field of a [`Request::Watch`]. A client that sends 0 does not understand
-/// [`Notice::Timeline`].
+/// A feature flag, sent in the timeout field of a [`Request::Watch`]: the client understands
+/// [`Notice::Timeline`]. Older clients send 0.
 pub(crate) const WITH_NEW_NOTICES: Duration = Duration::from_millis(1);
 
 /// Upper bound of a call's timeout on the node.
@@ -152,7 +153,7 @@ pub(crate) enum Request {
     },
     /// Requests the agreed protocol version of each group.
     ProtocolVersions,
-    /// Requests the data of the members of each group.
+    /// Requests the data that `MemberChange::SetData` has stored for the members of each group.
     MemberData,
     /// Requests the problems of the node.
     Problems,
@@ -182,8 +183,9 @@ pub(crate) enum Request {
     CompareState {
         group: GroupId,
     },
-    /// Like [`Request::Subscribe`], for a handler that
-    /// [needs void marks](quorate_replicator::Handler::needs_void_marks).
+    /// Like [`Request::Subscribe`], but fails instead of reading old log entries in which refused
+    /// frames are not marked. See
+    /// [`needs_void_marks`](quorate_replicator::Handler::needs_void_marks).
     SubscribeWithoutVoids {
         scope: Scope,
         from: Cursor,
@@ -191,14 +193,15 @@ pub(crate) enum Request {
     HistoryId,
     /// Requests the capabilities of the driver.
     Capabilities,
-    /// Repeats a read for this time.
+    /// Makes the node repeat `read` for `time`. The client looks among the answers for one that
+    /// several nodes share.
     Samples {
         read: Box<Self>,
         time: Duration,
     },
-    /// Asks whether the node names operators.
+    /// Asks whether the node restricts membership changes to a list of operators.
     HasOperators,
-    /// Lets the nodes forget the frames that they keep, up to a cursor.
+    /// Lets the nodes delete the frames up to `cursor`, which they keep for subscribers.
     Release {
         cursor: Cursor,
     },

@@ -42,7 +42,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// A forwarded proposal that has waited this long in vain makes the client try another node.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The shortest first try of a proposal. It leaves time for an election.
+/// The minimum time that a session waits before it first retries a proposal. It is long enough for
+/// an election.
 const FIRST_TRY_MIN: Duration = Duration::from_secs(2);
 
 /// How long the client waits for a leader with a full disk to hand over leadership.
@@ -96,7 +97,7 @@ impl CallError {
     }
 }
 
-/// Why no node has proved the configured `known_changes`.
+/// Why no node has proved the validator changes that the setting `known_changes` lists.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KnownChangesError {
     #[error(transparent)]
@@ -208,7 +209,7 @@ impl Remote {
                 Err(problem) if !asked.insert(link.node) || Instant::now() >= deadline => {
                     return Err(problem.into());
                 }
-                // The node may be lying or lagging.
+                // The node may be malicious, or lagging.
                 Err(_) => self.links.leave(&link).await,
             }
         }
@@ -286,7 +287,8 @@ impl Remote {
     /// Notes a fault of the group on a node. Returns whether most voters have now reported one.
     fn is_hopeless(&self, call: &mut Call, link: &Link) -> bool {
         call.faulted.insert(link.node);
-        // A validator could lie about the members, so most of the known nodes must agree, too.
+        // A Byzantine validator could report false members, so most of the known nodes must agree,
+        // too.
         let status = link.status();
         let voters = status.groups.first().map_or(&[][..], |group| &group.members);
         2 * voters.iter().filter(|voter| call.faulted.contains(voter)).count() > voters.len()
@@ -685,8 +687,8 @@ impl Backend for Remote {
             status.added_groups = 0;
         }
         if self.trust.is_some() && !status.members_may_lie() {
-            // Having a genesis means that nodes may lie, so do not trust what this node reports
-            // about its driver.
+            // Having a genesis means that nodes may be Byzantine, so do not trust what this node
+            // reports about its driver.
             status.capabilities = Some(Capabilities::new(Tolerance::Lies, &[]));
         }
         status
@@ -717,13 +719,17 @@ impl Backend for Remote {
     }
 
     fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
-        // The replies of a custom state machine are its own.
+        // Only the built-in store's replies can be decoded; a custom state machine has its own
+        // format.
         if self.marks_proposals { None } else { Outcome::of(frame, reply).refusal() }
     }
 
-    /// A client leaves a [forwarder](Self::leave_forwarder) only after a timeout, so a call through
-    /// one needs several tries. Elsewhere a repeat only queues behind the first frame, which can
-    /// double the latency of a slow cluster.
+    /// Retries early only if the connected node is not known to be the leader.
+    ///
+    /// A follower may be unable to forward to its leader. The client [switches
+    /// nodes](Self::leave_forwarder) only after a timeout, so the call needs time for several
+    /// tries. A call to the leader, or to all validators, gets a single try: a retry would only
+    /// queue behind the first frame, which can double the latency of a slow cluster.
     fn first_try(&self, shard: &ShardKey, within: Duration) -> Duration {
         let leads = |link: Arc<Link>| link.leader(self.group(shard)) == Some(link.node);
         match self.validators.is_some() || self.links.linked().is_some_and(leads) {
@@ -741,7 +747,7 @@ impl Backend for Remote {
 impl Admin for Remote {
     async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
         let mut call = Call::new(within);
-        // The request below reports a node that does not answer.
+        // Ignore an error here: if the node does not answer, the release request below reports it.
         if let Ok((versions, _)) = self.ask::<Vec<_>>(&mut call, &Request::ProtocolVersions).await
             && crate::legacy::may_not_know_release(&versions)
         {

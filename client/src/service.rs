@@ -55,25 +55,29 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(2);
 /// Serves clients on one node. Pass it to
 /// [`NetworkTransport::serve_clients`].
 ///
-/// A client has the rights that the access rules give to the name in its TLS certificate. Without
-/// a rule, the node's [`DefaultRules`] apply. Without those, every client has full access.
+/// A client has the rights that the access rules give to the name in its TLS certificate. If no
+/// rules are stored, the node's [`DefaultRules`] apply. If the node has no default rules either,
+/// every client has full access.
 #[derive(Debug)]
 pub struct Service {
     backend: Arc<dyn Backend>,
     /// `None` with a low-level state machine.
     shards: Option<Shards>,
-    /// With a low-level state machine, an empty store that only has the default rules.
+    /// Enforces the default rules for a low-level state machine. An `Authorizer` needs a store, so
+    /// this is an empty one that holds only those rules.
     guard: Option<Shards>,
     access_staleness_max: Duration,
     proofs: Arc<Proofs>,
     problems: Option<Arc<dyn ProblemSource>>,
     queries: Option<Arc<dyn Queries>>,
-    /// Knows the addresses of the members. It owns this service.
+    /// The source of the members' addresses. The reference is weak because the transport owns this
+    /// service.
     network: Option<Weak<NetworkTransport<dyn Protocol>>>,
     /// The remaining byte budget for requests in flight.
     capacity: OnceLock<Budget>,
     request_bytes_total: usize,
-    /// Kept, because a status takes time for each group, and every new client asks for these.
+    /// Cached, because every new client asks for the capabilities, and reading them from the status
+    /// takes time for each group.
     capabilities: OnceLock<Option<Capabilities>>,
     life: LifeCycle,
     operators: Vec<String>,
@@ -87,7 +91,7 @@ impl Service {
 
     /// Creates the service of a node with a custom state machine.
     ///
-    /// It refuses the requests of keys, locks and events.
+    /// The service refuses key-value, lock and event requests.
     pub fn for_custom_machine(backend: Arc<dyn Backend>) -> Self {
         Self {
             proofs: Arc::new(Proofs::new(Arc::clone(&backend))),
@@ -122,9 +126,9 @@ impl Service {
         self
     }
 
-    /// Accepts changes of members only from the clients with these
-    /// [keys](quorate_transport_quic::CertificateInfo::key_id), whatever the access rules say.
-    /// An empty list leaves that to the rules.
+    /// Accepts membership changes only from the clients with these
+    /// [keys](quorate_transport_quic::CertificateInfo::key_id), regardless of the access rules. If
+    /// the list is empty, the access rules decide.
     #[must_use]
     pub fn operators(mut self, key_ids: Vec<String>) -> Self {
         self.operators = key_ids;
@@ -138,7 +142,7 @@ impl Service {
         self
     }
 
-    /// Tells clients the addresses at which `network` reaches the members.
+    /// Reports to clients the addresses at which `network` reaches the members.
     #[must_use]
     pub fn addresses(mut self, network: &Arc<NetworkTransport<dyn Protocol>>) -> Self {
         self.network = Some(Arc::downgrade(network));
@@ -194,13 +198,15 @@ impl Service {
                     let error = ReadError::Unreachable { problem: format!("{node} is {health}") };
                     protocol::answer(call.number, &Err::<(), _>(KvReadError::Read(error)))
                 }
-                // A confirming client waits for each node's answer to this, or for its refusal.
+                // A client with `confirm_answers` waits until each node has answered or refused
+                // this request, so refuse it explicitly.
                 Request::MemberBatches { .. } => {
                     let Status { node, health, .. } = self.public_status();
                     let error = ReadError::Unreachable { problem: format!("{node} is {health}") };
                     protocol::answer(call.number, &Err::<(), _>(error))
                 }
-                // A backup stays with its node, whatever the status says.
+                // A client does not move a backup to another node because of the status, so wait
+                // until this node serves, or refuse.
                 Request::BackupWithOrigin { within, .. } => {
                     let Err(reason) = self.admit(within.min(TIMEOUT_MAX)).await else {
                         return Ok(Some(call));
@@ -272,7 +278,10 @@ impl Service {
         self
     }
 
-    /// Sends a client that would misread the status the only notice that it shows to its user.
+    /// Asks a client that is too old to read this node's status to upgrade.
+    ///
+    /// The request is sent as the reason of `Health::Waiting`, because that is the only notice that
+    /// an old client shows to its user.
     async fn refuse_old_client(&self, sender: &mut LaneSender) -> Result<(), LaneEnd> {
         let mut status = self.public_status();
         let reason = format!("this node runs quorate {}; upgrade the client", status.version);
@@ -368,7 +377,8 @@ impl Service {
             Authorizer::new(backend, shards, client.as_str(), staleness)
         };
         let authorizer = self.shards.as_ref().map(authorize);
-        // The payloads of an administrator must reach a custom machine untouched.
+        // An authorizer would add the principal's name to each payload. An administrator gets none,
+        // because its payloads must reach a custom state machine unchanged.
         let is_restricted = |guard: &&Shards| {
             guard.default_rules().is_some_and(|rules| !rules.is_administrator(client.as_str()))
         };
@@ -516,7 +526,7 @@ impl FrameSender {
         Arc::new(Self { number, sender, ahead, broken: Notify::new(), wanted })
     }
 
-    /// Sends a batch when the subscriber has room for it.
+    /// Sends a batch when the subscriber has capacity for it.
     async fn send_batch(&self, batch: SubscriptionMessage) -> Result<(), HandlerError> {
         let capacity = self.ahead.acquire().await.expect("the semaphore is never closed");
         capacity.forget();
@@ -542,7 +552,7 @@ impl Handler for FrameSender {
         _: &Cursor,
     ) -> Result<(), HandlerError> {
         let message = match replies {
-            // The lane's task reports the progress.
+            // An empty batch only advances the cursor, which the lane's task reports to the client.
             _ if batch.is_empty() => return Ok(()),
             Some(replies) => {
                 let replied = batch.iter().cloned().zip(replies.iter().cloned());

@@ -294,8 +294,9 @@ impl Runner {
             }
         };
         let end = match end {
-            // The client has closed, unless the subscription is cancelled. The handler may flush on
-            // this last call.
+            // If the subscription ends because the client has closed, call the handler once more
+            // with no frames, so that it can flush. Skip that call if the subscription itself is
+            // cancelled.
             SubscriptionEnd::Cancelled { ref cursor } => tokio::select! {
                 biased;
                 _ = cancelled.wait_for(|cancelled| *cancelled) => None,

@@ -34,7 +34,7 @@ use crate::protocol::{self, Request};
 /// Why the proof of an accepted frame could not be verified.
 #[derive(Debug)]
 pub(crate) enum VerifyError {
-    /// The proof is invalid: the node is lying, or is behind this client.
+    /// The proof is invalid: the node is malicious, or is behind this client.
     Invalid(Box<InvalidProof>),
     /// No usable proof exists, though the node may be honest: the log was trimmed, or the signers
     /// are no longer validators.

@@ -1,4 +1,4 @@
-//! The requests of administrators and their tools.
+//! Admin requests, such as membership changes, leader transfers and backups.
 
 use std::fmt;
 use std::pin::Pin;
@@ -14,23 +14,25 @@ use crate::{
     EventStream, GroupId, HistoryId, MemberChange, Metrics, NodeId, Pinned, ReadError, ShardKey,
 };
 
-/// Administers a node or its cluster: members, leaders, checkpoints, backups and measurements.
+/// Administers a node or its cluster: members, leaders, checkpoints, backups and metrics.
 ///
 /// Get it from [`Replicator::admin`](crate::Replicator::admin). A driver implements the methods
-/// that it offers. The defaults fail, or return nothing.
+/// that it supports. The default implementations return an error or an empty result.
 #[async_trait]
 pub trait Admin: fmt::Debug + Send + Sync + 'static {
-    /// Lets all nodes forget the frames up to `cursor`, which [`Stateless`](crate::Stateless) keeps
-    /// for subscribers until then.
+    /// Lets all nodes delete the frames up to `cursor`. [`Stateless`](crate::Stateless) keeps every
+    /// frame for subscribers until this call releases it.
     ///
-    /// First save a copy of the handler's store at that cursor, or at a later one. A subscriber
-    /// that is further behind, as on a new node, must then start from the copy. A node that is
-    /// short of space still accepts this request, and repeating it is safe.
+    /// First save a copy of the data that your handler has built from the frames, at `cursor` or
+    /// later. A subscriber that is behind `cursor`, for example on a new node, can no longer get
+    /// the deleted frames, and must start from that copy.
+    ///
+    /// A node that is short of space still accepts this request. Repeating the request is safe.
     ///
     /// # Errors
     ///
-    /// - [`AdminError::Refused`] if the state machine keeps no frames, or if the cluster's history
-    ///   has no such positions. A cursor does not name its cluster, so take it from this one.
+    /// - [`AdminError::Refused`] if the state machine keeps no frames, or if `cursor` is not in
+    ///   this cluster's history. A cursor does not identify its cluster, so take it from this one.
     /// - [`AdminError::Unfinished`] if a group does not decide in time.
     ///
     /// # Cancel safety
@@ -140,7 +142,7 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
         Err(AdminError::Refused { reason })
     }
 
-    /// Fixes the state of all groups at one instant, and returns it for a backup.
+    /// Captures the state of all groups at one instant, and returns it for a backup.
     ///
     /// `within` limits each wait, such as that for a fresh state or for a group that is starting,
     /// but not the reads from the source. The source must be used in a tokio runtime.
@@ -163,13 +165,13 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
 
     /// Returns the id of the cluster's history, to store beside a cursor.
     ///
-    /// The id is derived from the first decided frames. If there are none yet, the node opens and
-    /// closes a session, which needs a quorum.
+    /// The id is derived from the first decided frames. If there are none yet, the node creates
+    /// some by opening and closing a session, which needs a quorum.
     ///
     /// # Errors
     ///
     /// - [`ReadError::Timeout`] if the node does not learn the id in time.
-    /// - [`ReadError::NoHistoryId`] below protocol version 6, and by default.
+    /// - [`ReadError::NoHistoryId`] below protocol version 6, or if the driver has no history id.
     ///
     /// # Cancel safety
     ///
@@ -201,7 +203,7 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
         Box::pin(NoEvents)
     }
 
-    /// Returns this node's measurements. Never blocks on a group.
+    /// Returns this node's metrics. Never blocks on a group.
     ///
     /// They are empty for a client, and for a driver that measures nothing.
     fn metrics(&self) -> Metrics {
@@ -246,7 +248,7 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// The [`Admin`] that offers nothing.
+/// The [`Admin`] of a driver that supports no admin requests.
 #[derive(Debug)]
 pub(crate) struct Unsupported;
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Frame, Position, RestoreError, TimelineId};
 
-/// The most bytes of changed values that a single node keeps for the next build, in each group.
+/// The maximum size in bytes of `Application::results`, for each group.
 pub const RESULTS_BYTES_MAX: usize = 64 << 10;
 
 /// A state machine that runs code of the application.
@@ -52,34 +52,42 @@ pub trait Application {
         let _ = protocol;
     }
 
-    /// Returns how this program differs from that checkpoint, for each type that it has activated.
+    /// Returns how each replicated type of this program differs from its values in the restored
+    /// checkpoint. Only the types that are active in the checkpoint are listed.
     fn edits(&self) -> Vec<Edit> {
         Vec::new()
     }
 
-    /// Returns a number that differs between programs whose types differ.
+    /// Returns a fingerprint of this program's replicated types, which changes when they change.
     fn program(&self) -> u64 {
         0
     }
 
-    /// Returns the index of the last batch that has run a step since that checkpoint, or 0.
+    /// Returns the index of the last batch that has run application code since the restored
+    /// checkpoint, or 0.
     fn last_step(&self) -> u64 {
         0
     }
 
-    /// Returns an index, and the encoding of all values that have changed after it. The index is
-    /// that of the stored `checkpoint`, unless the values would exceed [`RESULTS_BYTES_MAX`].
+    /// Encodes the values that have changed since the stored checkpoint at index `checkpoint`.
+    ///
+    /// A single node saves these *results* for the next build of the program, whose code might
+    /// compute other values when it replays the log.
+    ///
+    /// Returns the index after which the changes are included, and the encoding. The index is
+    /// usually `checkpoint`. It is later if the values have exceeded [`RESULTS_BYTES_MAX`].
     fn results(&mut self, checkpoint: u64) -> (u64, Vec<u8>) {
         (checkpoint, Vec::new())
     }
 
-    /// Returns how this program differs from such values of another build, or why it cannot decode
-    /// them.
+    /// Returns how this program's types differ from the values that another build has encoded with
+    /// `results`. Fails if this program cannot decode them.
     fn judge_results(&self, _values: &[u8]) -> Result<Vec<Edit>, RestoreError> {
         Ok(Vec::new())
     }
 
-    /// Replaces its own values with those, or returns why it cannot decode them.
+    /// Overwrites the machine's values with those that another build has encoded with `results`.
+    /// Fails if this program cannot decode them.
     fn take_results(&mut self, _values: &[u8]) -> Result<(), RestoreError> {
         Ok(())
     }

@@ -19,8 +19,10 @@ use crate::{
     Signer, Status, SubscribeError, Subscription,
 };
 
-/// The results of [`Backend::propose_each`]. An item has the results that are ready, each with the
-/// index of its frame. The stream ends once each frame has had one.
+/// The stream of results of [`Backend::propose_each`].
+///
+/// Each item lists the results that have become ready, with the index of each one's frame. The
+/// stream ends once every frame has a result.
 pub type Proposals<'a> = BoxStream<'a, Vec<(usize, Result<Decision, ProposeError>)>>;
 
 /// Implements [`Backend::propose_each`] with one call for each frame.
@@ -39,9 +41,11 @@ pub fn propose_separately<B: Backend + ?Sized>(
 /// A node or a client that decides numbered frames, applies them, and notifies subscribers.
 ///
 /// Applications use [`Replicator`](crate::Replicator), which adds a [`Session`](crate::Session) to
-/// a backend. A caller of this trait must itself open a session, count serials, sign frames and
-/// follow moves. [`Decision::Accept`] here means only that the state machine has answered: see
-/// [`refusal`](Self::refusal).
+/// a backend. A direct caller of this trait must do the session's work: open a session, assign
+/// serial numbers, sign frames, and follow namespaces that move to another group.
+///
+/// A backend returns [`Decision::Accept`] whenever the state machine has replied, even if the reply
+/// refuses the operation. Check the reply with [`refusal`](Self::refusal).
 ///
 /// # Contract
 ///
@@ -95,11 +99,11 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError>;
 
-    /// Proposes frames as concurrent calls of [`propose`](Self::propose) would, at less cost for
-    /// each. They are admitted and answered separately, so that none waits for another.
+    /// Proposes frames like concurrent calls of [`propose`](Self::propose), but at a lower cost per
+    /// frame. Each frame is admitted and answered separately, so none waits for another.
     ///
-    /// The frames may be proposed before the stream is polled. Dropping it leaves the outcomes
-    /// unknown that it has not yielded.
+    /// The frames may be proposed before the stream is polled. If the stream is dropped, the
+    /// outcome of each frame without a result is unknown.
     fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
         propose_separately(self, frames, within)
     }
@@ -159,8 +163,8 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         within: Duration,
     ) -> Result<Position, ReadError>;
 
-    /// Returns the group that decides the frames of `shard`: its [address](ShardKey::in_group), or
-    /// else its home group.
+    /// Returns the group that decides the frames of `shard`. This is the namespace's home group,
+    /// unless the key is [addressed](ShardKey::in_group) to a specific group.
     fn group(&self, shard: &ShardKey) -> GroupId;
 
     /// Returns this node's current status. Never blocks on a group.
@@ -181,23 +185,29 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// Closing continues if the future is dropped. Call again to wait for completion.
     async fn close(&self) -> Result<(), CloseError>;
 
-    /// Returns the requests of administrators. The default offers none.
+    /// Returns the interface for admin requests. The default supports none.
     fn admin(&self) -> &dyn Admin {
         &Unsupported
     }
 
-    /// Returns why the state machine has not applied an accepted frame, according to its reply.
+    /// Returns the reason if `reply` says that the state machine refused the frame's operation.
     ///
-    /// A session then reports [`Rejection::NotApplied`](crate::Rejection::NotApplied). The kind
-    /// [`ErrorKind::ReplyLost`] means that only the forgotten reply could tell. The default returns
-    /// `None`, because a custom state machine rejects frames before it applies them.
+    /// The built-in store can refuse an operation after its frame was accepted. A session then
+    /// reports [`Rejection::NotApplied`](crate::Rejection::NotApplied). The kind
+    /// [`ErrorKind::ReplyLost`] means that the reply is no longer retained, so it is unknown
+    /// whether the operation was refused.
+    ///
+    /// The default returns `None`, because a custom state machine rejects frames before it applies
+    /// them.
     fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
         let _ = (frame, reply);
         None
     }
 
-    /// Returns how long a session waits before it first repeats a frame for `shard`, in a call that
-    /// may take `within`. Each further try takes twice as long. The default makes a single try.
+    /// Returns how long a session waits for a decision before it first retries a frame for `shard`.
+    ///
+    /// `within` is the timeout of the whole call. Each further try waits twice as long. The default
+    /// returns `within`, so the session makes a single try.
     fn first_try(&self, shard: &ShardKey, within: Duration) -> Duration {
         let _ = shard;
         within
@@ -211,9 +221,11 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         let _ = close;
     }
 
-    /// Returns the time by which a call with several steps divides its timeout.
+    /// Returns the current time, from which a call with several steps computes its remaining
+    /// timeout.
     ///
-    /// The default is the system's time. A node that repeats a test's run returns the paused time.
+    /// The default is the system clock. A node in a reproducible test returns the test's paused
+    /// clock.
     fn now(&self) -> Instant {
         Instant::now()
     }
@@ -257,8 +269,8 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// If this handle proposes with the privileges of the embedding program, returns the handle
-    /// that does not. A server uses that one for the requests of its clients.
+    /// Returns a handle without the privileges of the embedding program, or `None` if this handle
+    /// has no such privileges. A server uses the returned handle for the requests of its clients.
     fn unprivileged(&self) -> Option<Arc<dyn Backend>> {
         None
     }
@@ -283,7 +295,7 @@ pub trait BackendExt: Backend {
         };
         let names = (0..groups * NAMES_TRIED).map(name);
         let home = names.filter(|shard| seen.insert(self.group(shard))).take(groups);
-        // No name maps to an added group.
+        // No name hashes to a group that was added later, so address a key to each one explicitly.
         let added = status.groups.iter().skip(groups).take(status.added_groups as usize);
         home.chain(added.map(|added| name(0).in_group(added.group))).collect()
     }

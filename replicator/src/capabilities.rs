@@ -26,11 +26,11 @@ pub struct Capabilities {
 pub enum Tolerance {
     /// There are no other members.
     SingleNode = 0,
-    /// Members may crash, but never lie, and a majority of the voters decides. The majority also
-    /// outvotes a node whose state differs, which then stops.
+    /// Members may crash, but are never Byzantine, and a majority of the voters decides. The
+    /// majority also outvotes a node whose state differs, which then stops.
     Crashes = 1,
-    /// Members may lie (Byzantine faults). A node is not trusted to report a client's name, so the
-    /// client must sign that name. A client also does not rely on a single node to move a
+    /// Members may be Byzantine (malicious). A node is not trusted to report a client's name, so
+    /// the client must sign that name. A client also does not rely on a single node to move a
     /// namespace.
     Lies = 2,
 }
@@ -79,7 +79,7 @@ impl Capabilities {
         useful.iter().copied().filter(move |it| !self.offers(*it))
     }
 
-    /// Returns whether the driver assumes that members may [lie](Tolerance::Lies).
+    /// Returns whether the driver assumes that members may be [Byzantine](Tolerance::Lies).
     pub fn members_may_lie(self) -> bool {
         self.tolerance() == Tolerance::Lies
     }

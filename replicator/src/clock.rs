@@ -75,8 +75,8 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
         SystemTime::now()
     }
 
-    /// Returns for how long the machine has been suspended since the origin, as far as
-    /// [`now`](Self::now) omits that time. The default is zero.
+    /// Returns how long the machine has been suspended since this clock's origin. Only time that
+    /// [`now`](Self::now) has not counted is included. The default is zero.
     fn suspended(&self) -> Duration {
         Duration::ZERO
     }
@@ -120,7 +120,7 @@ impl Clock for MonotonicClock {
     }
 }
 
-/// Returns a time that goes on while the machine is suspended.
+/// Reads a system clock that keeps running while the machine is suspended.
 fn uptime() -> Duration {
     #[cfg(target_os = "linux")]
     let clock = ClockId::Boottime;

@@ -344,8 +344,10 @@ into_error!(AdminError);
 #[non_exhaustive]
 pub enum SubscribeError {
     /// Frames after the cursor are no longer in the log. Read the state of `snapshot`, then
-    /// subscribe after it. With [`Stateless`](crate::Stateless), the program has released the
-    /// frames, so load the copy that it saved before.
+    /// subscribe after it.
+    ///
+    /// With [`Stateless`](crate::Stateless), the program has released these frames. Load the copy
+    /// of its data that the program saved before the release, and subscribe from the copy's cursor.
     #[error("frames before {oldest} are no longer in the log; {}", snapshot_text(.snapshot))]
     Compacted {
         /// The oldest frame that can still be read.

@@ -11,8 +11,8 @@
 //! A *frame* is one proposed mutation of a *shard*, the state of one namespace. Each shard belongs
 //! to one consensus *group*, which orders its frames. A *driver* implements consensus.
 //!
-//! Applications call [`Replicator`], and administrators [`Admin`]. A driver provides a [`Backend`],
-//! and a [`Session`] numbers the frames for it.
+//! Applications call [`Replicator`], and administrators call [`Admin`]. A driver provides a
+//! [`Backend`], and a [`Session`] assigns an id to each frame that it proposes to the backend.
 //!
 //! This crate contains traits and plain types. It depends on no other quorate crate and on no
 //! runtime. A transport or a state machine needs only this crate; a driver also needs
@@ -22,8 +22,8 @@
 //!
 //! 1. **One order.** All nodes apply the same accepted frames of a group, ordered by [`Position`].
 //! 2. **Accept means applied.** A node returns [`Decision::Accept`] only after the frame is
-//!    committed, persisted as its [`Durability`] requires, and applied on that node. What the
-//!    built-in store refuses is [`Decision::Reject`], and reaches no subscriber.
+//!    committed, persisted as its [`Durability`] requires, and applied on that node. An operation
+//!    that the built-in store refuses returns [`Decision::Reject`], and reaches no subscriber.
 //! 3. **Exactly once.** A frame is applied at most once per [`FrameId`], across retries, restarts
 //!    and snapshots.
 //! 4. **Unknown outcomes are explicit.** [`Decision::Timeout`] means "unknown". To resolve it, pass

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-/// The timeout of every call that names none. It is long enough for the election of a leader.
+/// The timeout of a call that does not set its own. It is long enough for a leader election.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum bytes of frames that one group [keeps](crate::Stateless) on a node whose durability is
-/// `memory`. The node then refuses writes until the program releases frames.
+/// Maximum bytes of frames that one group [keeps for subscribers](crate::Stateless) on a node with
+/// durability `memory`. At this limit, the node refuses writes until the program releases frames.
 pub const KEPT_IN_MEMORY_BYTES_MAX: u64 = 256 << 20;
 
 /// Largest payload of one frame, in bytes, unless the cluster's genesis says otherwise.

@@ -191,9 +191,11 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// Returns whether the host keeps every accepted frame until the program
     /// [releases](crate::Admin::release) it, as it does for [`Stateless`](crate::Stateless).
     ///
-    /// The result must be the same on all nodes, and must never change back to `false`. The machine
-    /// also gets the frames that carry releases, in the organisation `quorate`, and must answer
-    /// them. A database cannot keep frames.
+    /// The result must be the same on all nodes, and must never change back to `false`. A database
+    /// cannot keep frames.
+    ///
+    /// Each release is itself a frame, in the organisation `quorate`. The machine gets these frames
+    /// too, and must answer them like any other.
     fn keeps_frames(&self) -> bool {
         false
     }
@@ -392,8 +394,10 @@ impl Outcomes {
         self.replies.push(reply.into());
     }
 
-    /// Marks the frame that was answered last as *void*: the machine has refused it, or has
-    /// recognised it as a repeat. No subscriber gets a void frame. The mark is not hashed.
+    /// Marks the most recently answered frame as *void*, so that no subscriber gets it.
+    ///
+    /// Use this for a frame that the machine has refused, or has recognised as a duplicate. The
+    /// mark is not part of the history hash.
     pub fn void(&mut self) {
         let last = self.replies.len().checked_sub(1);
         self.voids.extend(last.filter(|last| self.voids.last() != Some(last)));

@@ -17,9 +17,9 @@ use crate::{
 
 /// Proposes payloads, and delivers the accepted ones to handlers.
 ///
-/// A node and a client both return one from `replicator()`, with every driver. Any number of tasks
-/// can share it, and it keeps its node or client running. [`ReplicatorExt`] subscribes with a
-/// closure or as a stream.
+/// Get one from `replicator()` on a node or a client, with any driver. Any number of tasks can
+/// share it, and the node or client keeps running while it exists. [`ReplicatorExt`] adds
+/// subscriptions with a closure or as a stream.
 ///
 /// ```
 /// use quorate::kv::Op;
@@ -43,7 +43,8 @@ use crate::{
 /// # Ok(()) }
 /// ```
 ///
-/// A fake for tests can forward to a node in memory, and replace only the calls that should fail.
+/// To test error handling, implement this trait with a fake that forwards to an in-memory node, and
+/// returns errors from the calls that should fail.
 #[async_trait]
 pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     /// Proposes a payload, and waits for its decision until the [timeout](Proposal::within).
@@ -63,7 +64,7 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 
     /// Delivers every accepted frame in `scope` after `from` to `handler`, including future ones.
     ///
-    /// A node that lags behind `from` catches up first, for a few seconds.
+    /// If the node has not reached `from` yet, the call waits a few seconds for it to catch up.
     ///
     /// # Errors
     ///
@@ -116,15 +117,15 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     /// Cancel safe: call it again to wait for the end.
     async fn close(&self) -> Result<(), CloseError>;
 
-    /// Returns the requests of administrators. The default offers none.
+    /// Returns the interface for admin requests. The default supports none.
     fn admin(&self) -> &dyn Admin {
         &Unsupported
     }
 }
 
 impl dyn Replicator {
-    /// Returns the replicator of a backend, for the tests of a driver. Closing the replicator
-    /// closes the backend.
+    /// Wraps a backend in a replicator with a new session, for the tests of a driver. Closing the
+    /// replicator closes the backend.
     ///
     /// # Errors
     ///

@@ -26,10 +26,12 @@ use crate::{
     SessionId, ShardKey, Signer, planted,
 };
 
-/// The shortest try after the first, so that a backend cannot make a call spin.
+/// The minimum time that a retry waits for its decision, so that a backend with a tiny `first_try`
+/// cannot cause a busy loop.
 const TRY_MIN: Duration = Duration::from_millis(100);
 
-/// Nodes add the name of the principal to a payload, which then differs from that of another.
+/// The error for a retry that the group rejects as a reused id. Nodes add the principal's name to a
+/// payload, so the same frame looks different when another principal retries it.
 const OTHER_PRINCIPAL: &str = "its id was first used by another principal, or with another payload; \
                                repeat it through the node or client that first got it";
 
@@ -40,13 +42,13 @@ const OTHER_PRINCIPAL: &str = "its id was first used by another principal, or wi
 /// retried under the new id only if it cannot have been decided before. A frame with an unknown
 /// outcome keeps its id, and is returned as an [`Attempt`].
 ///
-/// Any number of tasks can share a session. One id has room for
+/// Any number of tasks can share a session. One id has capacity for
 /// [`SESSION_UNSETTLED_MAX`](crate::limits::SESSION_UNSETTLED_MAX) frames in a group, counted from
 /// the oldest attempt that still exists. When an id is full, the session continues with another.
 ///
 /// An attempt that the application keeps, for example in an error, therefore blocks nothing. Its
 /// outcome is forgotten when its id has been unused for ten minutes, or when 64 ids are full and
-/// the session needs the room. Resuming it then returns [`SessionError::Unknown`].
+/// the session needs the capacity. Resuming it then returns [`SessionError::Unknown`].
 ///
 /// The session follows a namespace that has [moved](Moved). A frame goes to another group only
 /// after its group has rejected it, and then gets a new id.
@@ -89,7 +91,7 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// [`SessionError::Rejected`] includes what the built-in store refuses.
+    /// [`SessionError::Rejected`] also covers operations that the built-in store refuses.
     /// [`SessionError::Unknown`] holds the attempt, which can be [resumed](Self::resume).
     ///
     /// # Cancel safety
@@ -147,8 +149,9 @@ impl Session {
         self.expect_commit(attempt, decision)
     }
 
-    /// Like [`resume`](Self::resume), for a caller that decodes the reply itself. It also returns
-    /// the commit of an operation that the state machine has [refused](Backend::refusal).
+    /// Like [`resume`](Self::resume), but an operation that the state machine has
+    /// [refused](Backend::refusal) returns its commit, not an error. Use this to decode the reply
+    /// yourself.
     ///
     /// # Errors
     ///
@@ -225,7 +228,8 @@ impl Session {
                         attempt.frame.payload = earlier;
                         continue;
                     }
-                    // No other frame has this id, so an earlier try may have been accepted.
+                    // Only this attempt uses the id, so the group has seen an earlier try with
+                    // other bytes, and may have accepted it. Do not report a rejection.
                     None => ProposeError::Invalid { reason: OTHER_PRINCIPAL.into() },
                 },
                 Ok(Decision::Reject(rejection)) => match redirection(&attempt.frame, &rejection) {
@@ -234,7 +238,8 @@ impl Session {
                         if self.backend.now() < deadline {
                             continue;
                         }
-                        // Not a rejection: a clone of the attempt may go on.
+                        // Report a timeout, not a rejection: a clone of the attempt may still
+                        // propose the frame in the new group.
                         return Ok(Decision::Timeout);
                     }
                     None => return Ok(Decision::Reject(rejection)),
@@ -264,7 +269,8 @@ impl Session {
                         Err(error) => signing_error(error),
                     }
                 }
-                // A try that has used up its time ends with an error if it has reached no node.
+                // A try that reaches no node in its time ends with an error instead of a timeout.
+                // So retry after an error in the last quarter of a try, if the call has time left.
                 Err(_)
                     if until < deadline
                         && deadline_after(self.backend.now(), span / 4) >= until =>
@@ -397,7 +403,8 @@ fn redirection(frame: &Frame, rejection: &Rejection) -> Option<GroupId> {
     Moved::from_rejection(rejection).filter(|_| frame.valid_until.is_none()).map(|moved| moved.to)
 }
 
-/// Returns the length and the end of the try that follows one of `span`, which ends at `until`.
+/// Returns the duration and the deadline of the next try. It lasts twice as long as the previous
+/// try, which had the duration `span` and ended at `until`.
 fn next_try(span: Duration, until: Instant, deadline: Instant) -> (Duration, Instant) {
     let span = span.saturating_mul(2).max(TRY_MIN);
     (span, deadline.min(deadline_after(until, span)))

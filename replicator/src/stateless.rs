@@ -12,9 +12,9 @@ use crate::{
 /// A subscriber therefore gets all frames after its cursor, also after a stall or a long outage, on
 /// a new node, and after a driver switch. Backups have the frames, too. Every reply is empty.
 ///
-/// Without releases, the frames fill the disk. The node then refuses writes, and still accepts a
-/// release. With durability `memory`, it does so at a
-/// [limit](crate::limits::KEPT_IN_MEMORY_BYTES_MAX).
+/// If the program releases nothing, the frames eventually fill the disk. The node then refuses
+/// writes, but still accepts a release. With durability `memory`, the node refuses writes at a
+/// fixed [limit](crate::limits::KEPT_IN_MEMORY_BYTES_MAX).
 ///
 /// ```
 /// use quorate::{Config, Cursor, Node, Proposal, ReplicatorExt as _, Scope, ShardKey, Stateless};

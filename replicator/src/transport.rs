@@ -24,7 +24,7 @@ use crate::{ErrorKind, Member, NodeId, into_error};
 /// - **Identity.** `from` in [`Inbound::message`] is the sender's authenticated identity, and is
 ///   never taken from the message.
 /// - **One cluster.** Other clusters use the same node ids. The transport refuses their nodes, even
-///   if a wrong address leads them here. A group can tell them apart only after its first write.
+///   if a wrong address leads them here. A group can distinguish them only after its first write.
 /// - **Bounded.** Queues have limits. [`send`](Self::send) fails instead of waiting for capacity.
 /// - **Reconnect.** The transport reconnects automatically, with backoff and jitter.
 ///

@@ -20,7 +20,7 @@ const EVICTION_PAUSE: Duration = Duration::from_millis(50);
 pub struct Budget {
     left: Arc<Semaphore>,
     /// The largest share. A call that needs more is charged only this much, so that it can run at
-    /// all, and leaves room for others.
+    /// all, and leaves capacity for other calls.
     share_max: usize,
     /// With less than this left, the budget is *low*.
     reserve: usize,

@@ -33,7 +33,8 @@ impl Lease {
         })
     }
 
-    /// Returns whether [`take_renewal`](Self::take_renewal) would return `true`.
+    /// Returns whether a read barrier should renew the lease. Unlike
+    /// [`take_renewal`](Self::take_renewal), this changes nothing.
     pub(crate) fn needs_renewal(&self) -> bool {
         self.times().as_ref().is_none_or(|times| times.renew_at <= Instant::now())
     }

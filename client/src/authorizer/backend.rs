@@ -1,4 +1,4 @@
-//! The right that each method of a backend needs.
+//! Wraps a backend so that each method requires the matching access right.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -42,7 +42,8 @@ struct Wait {
     bytes: usize,
 }
 
-/// The backend of one principal. The state machine checks its writes when it applies them.
+/// The backend as one principal may use it. The state machine checks the right to write when it
+/// applies a frame.
 #[derive(Debug)]
 pub(crate) struct AuthorizedBackend {
     caller: Caller,
@@ -102,8 +103,8 @@ impl AuthorizedBackend {
                 if wait.is_paced { account.pace.wait(within).await? } else { Share::default() };
             Some((turn, account.proposals.take(wait.bytes, within).await?))
         };
-        // Give up a little before the caller does, so that it gets a definite refusal instead of an
-        // unknown outcome.
+        // Time out a little before the caller does, so that it gets a definite refusal instead of
+        // an unknown outcome.
         match timeout(left() - left() / 8, admitted).await {
             Ok(Some(held)) => Ok(Some((held, left()))),
             _ => Err(ProposeError::Overloaded {
@@ -203,7 +204,8 @@ impl Backend for AuthorizedBackend {
         let account = &self.rights.account;
         let may_go = !account.lease.needs_renewal() && !account.pace.has_debt();
         let mut bytes = weight(&frames);
-        // Otherwise only some of the frames may have to wait.
+        // If the account cannot admit the whole list at once, admit each frame separately, because
+        // only some of them may have to wait.
         let Some(mut share) = may_go.then(|| account.proposals.try_take(bytes)).flatten() else {
             return propose_separately(self, frames, within);
         };
@@ -299,7 +301,7 @@ impl Backend for AuthorizedBackend {
         None
     }
 
-    /// No principal can close the node.
+    /// Does nothing: a remote client must not be able to close the node.
     async fn close(&self) -> Result<(), CloseError> {
         Ok(())
     }
@@ -395,7 +397,7 @@ impl Admin for AuthorizedBackend {
         self.rights.check_monitor().map(|()| self.caller.admin().metrics()).unwrap_or_default()
     }
 
-    /// A batch has the frames of all principals.
+    /// Requires the admin right, because a batch contains the frames of all principals.
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
         self.read(
             Need::All(Right::Admin),
@@ -405,7 +407,8 @@ impl Admin for AuthorizedBackend {
         .await
     }
 
-    /// These batches have no frames, and a client needs them to verify the node that it talks to.
+    /// Requires no right: batches that change the members contain no frames, and every client needs
+    /// them to verify the node that it talks to.
     async fn member_batches(
         &self,
         group: GroupId,

@@ -1,4 +1,4 @@
-//! Checks what a request needs against the rules, and confirms that those are recent.
+//! Checks a request against the access rules, and confirms that the node's rules are recent.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -87,7 +87,8 @@ pub(super) struct Rights {
     pub(super) shards: Shards,
     pub(super) account: Arc<Account>,
     principal: Box<str>,
-    /// The default rules of the node, unless they give the principal all rights.
+    /// The node's default rules, which apply while no access rules are stored. `None` if the node
+    /// has none, or if they give this principal all rights.
     restriction: Option<DefaultRules>,
     staleness_max: Duration,
 }
@@ -140,8 +141,10 @@ impl Rights {
         self.check(Need::Namespace(Right::Read, &STATUS))
     }
 
-    /// Checks a need against rules that are at most `staleness_max` old. Without stored rules, a
-    /// permitted request waits for nothing.
+    /// Checks that the principal has the right in `need`, by rules at most `staleness_max` old.
+    ///
+    /// This usually takes a read barrier. If no rules are stored and the default rules permit the
+    /// request, it returns at once.
     ///
     /// A denial takes precedence over every other error, which could reveal something.
     pub(super) async fn confirm(
@@ -149,7 +152,8 @@ impl Rights {
         need: Need<'_>,
         within: Duration,
     ) -> Result<(), KvReadError> {
-        // In this order, because the node applies an expected rule before it stops expecting it.
+        // Check `expects_policy` first. The node applies an expected rule before it stops expecting
+        // it, so the reverse order could miss the rule in both checks.
         if !self.shards.expects_policy()
             && !self.is_enforced(need)
             && self.check_default_rules(need).is_ok()
@@ -215,8 +219,8 @@ pub(super) fn refused(denial: Denial) -> KvReadError {
     KvReadError::Refused(denial.into())
 }
 
-/// Converts an error for a method of `Backend`. A new variant for denials would be unreadable
-/// for released clients.
+/// Converts an error for a method of `Backend`. A denial becomes `Unreachable`, because released
+/// clients could not decode a new variant of `ReadError`.
 pub(super) fn read_error(error: KvReadError) -> ReadError {
     match (error.denial(), error) {
         (Some(denial), _) => ReadError::Unreachable { problem: denial.to_string() },

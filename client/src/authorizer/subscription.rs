@@ -80,7 +80,7 @@ impl AuthorizedHandler {
         self.denial.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Adopts the node's cursor if the principal still has its right.
+    /// Advances the handled position to `cursor`, or fails if the principal has lost its right.
     fn reach(&self, cursor: &Cursor) -> Result<(), Denial> {
         self.check().map(|()| self.handled.lock().merge(cursor))
     }

@@ -13,17 +13,20 @@ use quorate_services::lock::Locks;
 
 use crate::remote::Remote;
 
-/// How long `close` waits for the end of locks or of a session, which expire otherwise.
+/// How long `close` waits to release the locks, and again to close the database session. After a
+/// timeout, the cluster lets them expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The parts that a client shares with the holders of its replicator.
+/// The state that a `Client` and its replicator handles share. Dropping the last of them closes the
+/// connection.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) remote: Arc<Remote>,
-    /// Numbers the proposals.
+    /// Assigns a frame id to each proposal, so that a retry is applied only once.
     pub(super) session: Session,
     pub(super) locks: Locks,
-    /// `None` unless the nodes have a custom state machine.
+    /// The session and connection for database commands. `None` unless the nodes have a custom
+    /// state machine.
     pub(super) database: Option<Arc<quorate_services::state::Link>>,
 }
 
@@ -59,7 +62,7 @@ impl Replicator for Shared {
     async fn close(&self) -> Result<(), CloseError> {
         self.locks.close(CLOSE_TIMEOUT).await;
         if let Some(database) = &self.database {
-            // Otherwise the session ends when it has been idle for long enough.
+            // If this fails, the group ends the session after its idle timeout.
             let _ = database.kv.session().close(CLOSE_TIMEOUT).await;
         }
         self.remote.close().await

@@ -1,7 +1,8 @@
-//! Keeps a link to each listed node, and to each validator.
+//! Keeps a link to each node in the client's configuration, and to each validator.
 //!
-//! The signed changes say who the validators are. Their addresses come from the configuration, or
-//! from any node: a wrong one is harmless, because TLS identifies the other end.
+//! The client learns who the validators are from the signed validator changes. It takes their
+//! addresses from its configuration, or from any node. A wrong address is harmless, because TLS
+//! identifies the other end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +18,11 @@ use crate::link_error::LinkError;
 use crate::links::{BACKOFF, Links};
 use crate::trust::Trust;
 
-/// The group whose validators count. A change of the validators goes to all groups.
+/// The group from which the client learns the validators. One group is enough, because a validator
+/// change goes to all groups.
 pub(super) const GROUP: GroupId = GroupId::new(0);
 
-/// How often the client asks each node for changes of the validators, and the timeout of that.
+/// How often the client asks each node for validator changes, and how long it waits for the answer.
 const LEARN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the client knows about its nodes.
@@ -43,9 +45,10 @@ impl Contacts {
     }
 }
 
+/// Dials the configured nodes and the validators, and publishes the results in `contacts`.
 #[derive(Clone, Debug)]
 pub(super) struct Dialler {
-    /// The nodes of the configuration.
+    /// The nodes in the client's configuration, with their addresses.
     pub(super) listed: Arc<BTreeMap<NodeId, String>>,
     pub(super) links: Arc<Links>,
     pub(super) trust: Arc<Trust>,
@@ -53,12 +56,14 @@ pub(super) struct Dialler {
 }
 
 impl Dialler {
-    /// Returns the listed nodes and the newest validators.
+    /// Returns the nodes to stay connected to: the configured nodes and the latest known
+    /// validators.
     pub(super) fn wanted(&self) -> BTreeSet<NodeId> {
         self.listed.keys().copied().chain(self.trust.validators(GROUP)).collect()
     }
 
-    /// Runs until the links are closed.
+    /// Keeps a link to each wanted node, including validators that are added later, until the
+    /// client closes.
     pub(super) async fn run(self) {
         let (mut dialled, mut tasks) = (BTreeSet::new(), FuturesUnordered::new());
         let mut changes = self.contacts.subscribe();
@@ -73,7 +78,8 @@ impl Dialler {
         }
     }
 
-    /// Runs as long as `node` is wanted, and then returns it.
+    /// Connects and reconnects to `node` as long as it is in `wanted`. Returns `node`, so that the
+    /// caller knows which task has ended.
     async fn stay_linked(&self, node: NodeId) -> NodeId {
         let (mut backoff, mut attempts) = (BACKOFF, 0..);
         while self.wanted().contains(&node) {
@@ -88,7 +94,8 @@ impl Dialler {
         node
     }
 
-    /// Dials the addresses of `node` in turn, the listed one first.
+    /// Dials one address of `node`. Successive attempts cycle through the configured address and
+    /// then those that other nodes report.
     async fn dial(&self, node: NodeId, attempt: usize) -> Result<Arc<Link>, LinkError> {
         let listed = self.listed.get(&node);
         let reported = |link: &Arc<Link>| link.members().remove(&node);
@@ -102,12 +109,15 @@ impl Dialler {
         self.links.open_at(node, address).await
     }
 
-    /// Follows the validator changes of a node, and returns why that has failed. Calls `is_stable`
-    /// after each interval that the link has lasted.
+    /// Polls a node for validator changes until a poll fails, and returns the reason.
+    ///
+    /// Calls `is_stable` each time the link has survived a polling interval, so that the caller can
+    /// reset its backoff.
     async fn learn_from(&self, link: &Arc<Link>, mut is_stable: impl FnMut()) -> String {
         loop {
             if let Err(failure) = self.trust.catch_up(GROUP, link, LEARN_INTERVAL).await {
-                // The reason for a close says more than the call that it has ended.
+                // If the link was lost, report why. That says more than the error of the
+                // interrupted call.
                 return if link.is_lost() {
                     link.lost().await.to_string()
                 } else {

@@ -1,12 +1,13 @@
 //! Proposes frames through all validators, and compares their decisions and replies.
 //!
-//! The session applies a frame once, whichever copy is decided. A node that gets its copy late no
-//! longer has the reply if that was long, so honest nodes give at most two different answers: with
-//! and without the reply. They have more than two thirds of the power, so one of the two is always
-//! confirmed.
+//! Every validator gets a copy of the frame, and the session applies only one copy. A node that
+//! gets its copy late no longer has the reply if the reply was long. Honest nodes therefore give at
+//! most two different answers: with and without the reply. They have more than two thirds of the
+//! voting power, so one of these answers has more than a third, which confirms it.
 //!
-//! A refusal can depend on the state, so one node may take a frame that the others refuse. A
-//! refusal therefore counts only while every node that has got the frame has refused it.
+//! Whether a node refuses a frame can depend on its state, so one node may propose a frame that the
+//! others refuse. The client therefore returns a refusal only if every node that received the frame
+//! has refused it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,8 +28,8 @@ use crate::links::NoLink;
 use crate::protocol::{self, Request};
 use crate::trust::Decisions;
 
-/// How long confirmed accepts wait for their proofs. A lying node could otherwise stall the call by
-/// delaying the check of its proof.
+/// How long confirmed accepts wait for their proofs. A malicious node could otherwise stall the
+/// call by delaying the check of its proof.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pauses after a node has refused a call. Each retry sends all frames again.
@@ -71,7 +72,8 @@ impl Validators {
         request: &Request,
         deadline: Instant,
     ) -> Result<Vec<Report>, ProposeError> {
-        // The nodes that may have taken the frames.
+        // The nodes that may still propose the frames: they were sent the request and have not
+        // answered, or their error leaves the outcome unknown.
         let holders = Mutex::new(BTreeSet::new());
         let holders = || holders.lock();
         let ask = |node, pause| {
@@ -85,7 +87,7 @@ impl Validators {
         let is_final = |error: &ProposeError| {
             !matches!(error, ProposeError::Invalid { .. }) || holders().is_empty()
         };
-        // Later retries would leave their answers no time.
+        // Do not retry in the last quarter of the timeout, because the answer would come too late.
         let last_retry = deadline - deadline.saturating_duration_since(Instant::now()) / 4;
         let mut pauses = BTreeMap::new();
         while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
@@ -212,9 +214,11 @@ impl Validators {
     }
 }
 
-/// Returns whether callers wait for this refusal to pass. They would repeat the command under a new
-/// id, while a lying node could still propose the old one. The call therefore keeps trying itself,
-/// and returns the refusal only at its deadline.
+/// Returns whether a refusal is temporary: the group may accept the command later.
+///
+/// A caller would retry the command under a new frame id, while a malicious node could still
+/// propose the old frame, so the command could run twice. The call therefore retries the same frame
+/// itself, and returns the refusal only at its deadline.
 fn may_pass(error: &ProposeError) -> bool {
     let ProposeError::Invalid { reason } = error else { return false };
     FrozenText::parse(reason) == Some(FrozenText::NotActive)

@@ -114,7 +114,8 @@ impl Validators {
         Err(ReadError::Unconfirmed { problem }.into())
     }
 
-    /// Sends `read` to one node, which repeats it for the time `sampling` if that is set.
+    /// Sends `read` to one node. If `sampling` is set, the node repeats the read for that long, and
+    /// returns the answers that it has seen.
     async fn sample(
         &self,
         node: NodeId,

@@ -1,4 +1,4 @@
-//! Calls to the validators, and the voting power behind their answers.
+//! Sends calls to the validators, and weighs their answers by voting power.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,12 +41,12 @@ impl Validators {
         Arc::new(Self { trust: Arc::clone(trust), dialler, _task: task })
     }
 
-    /// Returns the nodes that get each call.
+    /// Returns the nodes to which every call is sent: the configured nodes and the validators.
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
         self.dialler.wanted()
     }
 
-    /// Runs `work`, and gives it up if the client is closed.
+    /// Runs `work`, or cancels it and returns `None` when the client is closed.
     pub(super) async fn unless_closed<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -72,16 +72,18 @@ impl Validators {
         )))
     }
 
-    /// Returns whether enough listed nodes have reported their validator changes that one of them
-    /// is honest, because a lying founder could hide the changes. Fewer suffice once all have been
-    /// tried, as in a cluster that has yet to grow.
+    /// Returns whether the client has asked enough nodes to rely on its list of validators.
+    ///
+    /// A malicious node could hide validator changes, so at least a third of the configured nodes
+    /// must have reported theirs. Fewer are enough once the client has tried every configured node,
+    /// because some of them may not have joined the cluster yet.
     fn is_informed(&self, contacts: &Contacts) -> bool {
         let listed = &self.dialler.listed;
         3 * listed.keys().filter(|node| contacts.linked.contains_key(node)).count() >= listed.len()
             || listed.keys().all(|node| contacts.has_tried(node))
     }
 
-    /// Returns whether the contacts have met `condition` before the deadline.
+    /// Waits until `condition` holds. Returns `false` at the deadline, or if the client is closed.
     async fn until(&self, condition: impl FnMut(&Contacts) -> bool, deadline: Instant) -> bool {
         let met = async { self.dialler.contacts.subscribe().wait_for(condition).await.is_ok() };
         self.unless_closed(timeout_at(deadline, met)).await == Some(Ok(true))
@@ -98,7 +100,8 @@ impl Validators {
         self.ask_noting(node, request, times, || ()).await
     }
 
-    /// Like [`ask`](Self::ask), and calls `is_sent` before each sending.
+    /// Like [`ask`](Self::ask), but calls `is_sent` before each attempt to send, so that the caller
+    /// knows that the node may have the request.
     pub(super) async fn ask_noting(
         &self,
         node: NodeId,

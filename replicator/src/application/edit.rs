@@ -1,4 +1,4 @@
-//! The facts from which the host decides whether an edited program may use stored data.
+//! The facts from which the host decides whether a new build of a program may use stored data.
 
 use std::collections::BTreeSet;
 
@@ -17,27 +17,29 @@ pub struct Edit {
     pub shape: u64,
     /// How that shape relates to the active one.
     pub program: Program,
-    /// The paths with stored content that this program drops, although it does not declare that.
+    /// The stored paths whose content this program would drop without declaring the removal.
     pub lost: BTreeSet<String>,
-    /// The lines of code that would declare it.
+    /// The lines of code that would declare the removal of the `lost` paths, for an error message.
     pub removal: String,
-    /// The paths whose content it drops as declared.
+    /// The stored paths that this program drops, and declares as removed.
     pub removed: BTreeSet<String>,
-    /// The paths whose content it reads, but does not write.
+    /// The stored paths that this program reads but does not write back, as with
+    /// `skip_serializing`.
     pub unwritten: BTreeSet<String>,
-    /// The paths that this program writes, and the stored values lack.
+    /// The paths that this program writes but the stored values lack.
     pub filled: BTreeSet<String>,
 }
 
-/// How the shape of a type relates to the one that is active in a checkpoint.
+/// How this program's shape of a type (its version and schemas) relates to the shape that is active
+/// in a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(clippy::exhaustive_enums, reason = "the host must decide about each")]
 pub enum Program {
-    /// It is that shape.
+    /// The program has exactly the active shape.
     Active,
-    /// It has a newer version.
+    /// The program has a newer version of the type.
     NewVersion,
-    /// It has the same version, and may have other fields or commands.
+    /// The program has the same version, but may have other fields or commands.
     #[default]
     Other,
 }

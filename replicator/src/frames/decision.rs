@@ -21,7 +21,8 @@ pub enum Decision {
     /// The deadline passed and the outcome is unknown. Propose the same frame again: it is applied
     /// at most once.
     Timeout,
-    /// In flight, or never seen. Only [`decision`](crate::Backend::decision) returns this.
+    /// The frame is still in flight, or the group has never seen it. Only
+    /// [`decision`](crate::Backend::decision) returns this.
     Undecided,
 }
 
@@ -135,8 +136,8 @@ pub enum Rejection {
     /// The built-in store has refused the operation, for example because it is full, or because a
     /// compare has failed.
     ///
-    /// A session derives this from the [reply](crate::Backend::refusal). It is never stored or
-    /// sent, and cannot be serialised.
+    /// A session derives this variant from the [reply](crate::Backend::refusal) to an accepted
+    /// frame. The variant is never stored or sent, and cannot be serialised.
     #[error("{reason}")]
     #[serde(skip)]
     NotApplied {

@@ -146,8 +146,8 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// Reads the form in which a cursor is displayed, such as `after g0/1/42.0, g1/1/7.3`. The word
-/// `after` may be missing.
+/// Parses a cursor as it is displayed, such as `after g0/1/42.0, g1/1/7.3`. The word `after` is
+/// optional.
 impl FromStr for Cursor {
     type Err = Error;
 

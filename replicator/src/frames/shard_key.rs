@@ -98,7 +98,8 @@ fn check_names(org: &str, namespace: &str) -> Result<u16, NameError> {
 
 /// Validates one name. `part` labels it in the error.
 fn check(part: &'static str, name: &str, bytes_max: usize) -> Result<(), NameError> {
-    // Every node parses the names in each batch, and nearly all are this plain.
+    // Fast path: every node parses the names in each batch, and nearly all use only these
+    // characters.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     if (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_plain) {
         return Ok(());

@@ -21,11 +21,11 @@ type Sign = dyn Fn(GroupId, &[&Frame]) -> io::Result<CallSignature> + Send + Syn
 /// Rewrites the payload of a mutation.
 type Rewrite = dyn Fn(&[u8]) -> Bytes + Send + Sync;
 
-/// Creates the signer that has a stored key.
+/// Recreates a signer from its stored private key.
 type Resume = dyn Fn(&[u8]) -> io::Result<Signer> + Send + Sync;
 
-/// The signing key of one session. A restarted proposer has a new session, unless it has stored the
-/// [key](Self::key).
+/// The signing key of one session. A proposer that restarts gets a new session, unless it has
+/// stored the [key](Self::key) and resumes the old one.
 pub struct Signer {
     session: SessionId,
     groups: u32,
@@ -54,7 +54,8 @@ impl Signer {
         Self { rewrite: Some(Box::new(rewrite)), ..self }
     }
 
-    /// Lets a proposer store the private `key`. `resume` creates the signer that has such a key.
+    /// Lets a proposer continue this session after a restart. `key` is the private key to store,
+    /// and `resume` recreates a signer from a stored key.
     #[must_use]
     pub fn resumable(
         self,
@@ -93,8 +94,8 @@ impl Signer {
     /// `status` is that of the receiving node, and supplies the log time. In an idle group that
     /// time may be stale, and the frame is rejected as [expired](crate::Rejection::Expired). The
     /// rejection updates the log time, so retry with a new status. After any other outcome, repeat
-    /// the same frame or take a new signer: the node may have lied about the time, in order to
-    /// replay the session then.
+    /// the same frame or take a new signer: a malicious node may have reported a future time, in
+    /// order to replay the session then.
     ///
     /// # Errors
     ///

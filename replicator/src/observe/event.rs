@@ -37,7 +37,7 @@ pub enum Event {
         /// The index of the last batch in the checkpoint.
         index: u64,
     },
-    /// The node has run out of disk space, or has room again.
+    /// The node has run out of disk space, or has free space again.
     Storage {
         /// Whether the node is [out of space](crate::Health::StorageFull).
         full: bool,

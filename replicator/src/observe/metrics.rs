@@ -37,8 +37,8 @@ pub struct Metrics {
     pub disk_free_bytes: Option<u64>,
     /// How the node shares out its disk.
     pub space: SpaceMetrics,
-    /// A voter that is out of disk space, if too few have room to form a quorum. This node then
-    /// takes no ordinary writes either.
+    /// A voter that is out of disk space, if too few voters have free space to form a quorum. This
+    /// node then refuses ordinary writes, too.
     pub full_voter: Option<NodeId>,
     /// Snapshots that reached a peer.
     pub snapshots_sent: u64,
@@ -56,15 +56,16 @@ pub struct Metrics {
     pub peers: BTreeMap<NodeId, PeerMetrics>,
     /// `None` if the node has no schedule of backups.
     pub backups: Option<BackupMetrics>,
-    /// When the TLS certificates of the node's ports expire, by their names.
+    /// When the TLS certificate of each port expires, by the name of its setting, such as
+    /// `http.certificate_file`.
     pub port_certificates: BTreeMap<&'static str, SystemTime>,
     /// When the node was opened. Only `Node::metrics` sets this.
     pub opened_at: Option<SystemTime>,
-    /// The damage that the node has found in its data directory.
+    /// The corruption that the node has found in its data directory.
     pub damage: DamageMetrics,
 }
 
-/// How a node shares out its disk.
+/// How a node allocates its disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SpaceMetrics {
@@ -74,7 +75,7 @@ pub struct SpaceMetrics {
     pub reserved_bytes: u64,
     /// The space that the node lacks. While this is not 0, it refuses ordinary writes.
     pub missing_bytes: u64,
-    /// The free space that other files should leave, so that the log has its usual room, too.
+    /// The free space that other files should leave, so that the log also has its usual space.
     pub wanted_bytes: u64,
     /// What the oldest log was kept for, if space was short in the last ten minutes.
     pub log_holder: Option<LogHolder>,
@@ -86,7 +87,7 @@ pub struct SpaceMetrics {
 pub enum LogHolder {
     /// No stored checkpoint covers it yet.
     NextCheckpoint,
-    /// It must rebuild a damaged checkpoint.
+    /// It is needed to rebuild a corrupt checkpoint.
     DamagedCheckpoint,
     /// The configuration retains it for subscribers.
     Retention,
@@ -96,40 +97,41 @@ pub enum LogHolder {
     Peer,
 }
 
-/// The damage to the files of a node. A *scrub* reads all of them in the background.
+/// Corruption in the files of a node. A *scrub* reads all of them in the background.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DamageMetrics {
-    /// Damaged files that the start, a scrub or any other read has found.
+    /// Corrupt files that the start, a scrub or any other read has found.
     pub found: u64,
     /// Completed scrubs.
     pub scrubs: u64,
-    /// Describes the most recent damage. It is cleared one day after all damage is mended.
+    /// Describes the most recent corruption. It is cleared one day after all corruption is
+    /// repaired.
     pub last: Option<String>,
-    /// Whether some damage is not mended yet.
+    /// Whether some corruption is not repaired yet.
     pub is_unmended: bool,
-    /// Whether a checkpoint is damaged, and the program should open the node again to replace it.
+    /// Whether a checkpoint is corrupt, and the program should open the node again to replace it.
     pub needs_restart: bool,
     /// What an operator must do, if the node cannot heal by itself now.
     pub remedy: Option<Remedy>,
     /// Why the node cannot store its inventory (the record of which files must exist), why the last
-    /// scrub could not check a file, or why the log could not be mended.
+    /// scrub could not check a file, or why the log could not be repaired.
     pub failure: Option<String>,
 }
 
-/// What an operator must do about damage.
+/// What an operator must do about corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Remedy {
     /// Restart the node. Its peers have the state, but may decide nothing until it is back.
     Restart,
-    /// Replace the node. Its log is damaged too, and its peers have a quorum without it.
+    /// Replace the node. Its log is corrupt too, and its peers have a quorum without it.
     Replace,
-    /// Make room for a new checkpoint, and keep the node running.
+    /// Free disk space for a new checkpoint, and keep the node running.
     FreeSpace,
     /// Save the data before the node stops, because no other source of the state is known.
     Export,
-    /// Move or delete the directories `damaged-N`, because the node needs their room.
+    /// Move or delete the directories `damaged-N`, because the node needs their space.
     RemoveSetAside,
 }
 
@@ -189,7 +191,8 @@ pub struct GroupMetrics {
     pub subscriptions: u64,
     /// The size of the frames that the group [keeps](crate::Stateless) until they are released.
     pub kept_bytes: u64,
-    /// Whether the group should keep frames, but its protocol version does not allow that yet.
+    /// Whether the state machine asks to keep frames, but the group does not keep them yet because
+    /// its protocol version is too old.
     pub drops_frames: bool,
     /// Whether a fault has stopped the group on this node.
     pub is_faulted: bool,

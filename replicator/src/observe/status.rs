@@ -137,7 +137,7 @@ impl Status {
         }
     }
 
-    /// Returns whether the driver assumes that [members may lie](Capabilities::members_may_lie).
+    /// Returns whether the driver assumes [Byzantine members](Capabilities::members_may_lie).
     pub fn members_may_lie(&self) -> bool {
         self.capabilities.is_some_and(Capabilities::members_may_lie)
     }

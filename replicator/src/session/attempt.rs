@@ -89,7 +89,8 @@ impl Ticket {
         Self { pool, state: Mutex::new(state) }
     }
 
-    /// Takes over the id of a frame for `group`, which `pool` has assigned without a ticket.
+    /// Creates the ticket for a frame id that `pool` has already assigned in `group`. `propose_all`
+    /// assigns ids without tickets, and needs one only for a frame that fails.
     pub(super) fn adopt(
         pool: &Arc<Mutex<Pool>>,
         group: GroupId,
@@ -148,7 +149,7 @@ impl fmt::Debug for Ticket {
     }
 }
 
-/// One call of the backend for an attempt. While it exists, the attempt keeps its id.
+/// One proposal of an attempt's frame to the backend. The attempt keeps its id while a try exists.
 pub(super) struct Try<'a> {
     ticket: &'a Arc<Ticket>,
     id: FrameId,

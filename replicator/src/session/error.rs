@@ -25,8 +25,8 @@ pub enum SessionError {
         /// The cause, or `None` if the deadline passed.
         error: Option<ProposeError>,
     },
-    /// An earlier try was decided, and only its reply could tell whether the built-in store has
-    /// refused the operation. The session no longer has that reply.
+    /// An earlier try was decided, but its reply is no longer retained. Without the reply, it is
+    /// unknown whether the built-in store applied or refused the operation.
     #[error("decided at {position}, but the reply is no longer retained; read the state")]
     ReplyLost {
         /// The position of the frame.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::window::{SerialState, Window};
 use crate::{Backend, Frame, FrameId, GroupId, SessionId, ShardKey, Signer};
 
-/// The pool size from which idle attempts are evicted to make room.
+/// The pool size from which idle attempts are evicted to free capacity.
 ///
 /// An attempt that the application keeps ties up a full window of answers on every node. This
 /// limit bounds that memory to a few megabytes for each group.
@@ -62,7 +62,8 @@ impl Pool {
         self.sessions[0].id
     }
 
-    /// Returns the group that `shard` is known to have moved to, unless it has an address.
+    /// Returns the group that `shard` is known to have moved to. Returns `None` for a key that is
+    /// already addressed to a specific group.
     #[inline]
     pub(super) fn moved_to(&self, shard: &ShardKey) -> Option<GroupId> {
         if self.moves.is_empty() || shard.address().is_some() {
@@ -71,8 +72,8 @@ impl Pool {
         self.moves.get(shard).copied()
     }
 
-    /// Settles an id that its group has rejected, because `shard` has moved to `group`. Then
-    /// [assigns](Self::assign) one there.
+    /// [Assigns](Self::assign) a new frame id in `group`, to which `shard` has moved. Settles the
+    /// id that the old group has rejected, and remembers the move for later frames.
     pub(super) fn follow_move(
         &mut self,
         (old_group, rejected): (GroupId, FrameId),
@@ -139,7 +140,7 @@ impl Pool {
 
     /// Returns the open frame to propose: an earlier one that may still be valid, or else `open`.
     ///
-    /// A lying node could report a future log time, keep the open frame that is signed for that
+    /// A malicious node could report a future log time, keep the open frame that is signed for that
     /// time, and use it later to replay the session. A session therefore has only one valid open
     /// frame per group, and writes only after the group has accepted that frame.
     pub(super) fn opening(&mut self, group: GroupId, open: Frame) -> Option<Frame> {

@@ -16,8 +16,8 @@ use crate::{Decision, ShardKey};
 /// applies it at most once, however often the program passes it. Two proposals with equal payloads
 /// are both applied.
 ///
-/// The cluster remembers a decision for ten minutes after the last call of the replicator that
-/// first got the proposal; [`Session`] has the details. A later repeat fails, and applies
+/// The cluster remembers the decision until the replicator that first got the proposal has made no
+/// call for ten minutes; [`Session`] has the details. A retry after that fails, and applies
 /// nothing.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is proposed"]

@@ -4,7 +4,8 @@
 //!   payloads -> a chunk for each group -> propose_many until decided -> outcomes, in order
 //! ```
 //!
-//! The call has a session to itself, so a frame becomes an [`Attempt`] only if it fails.
+//! Each call uses a session of its own, so it tracks plain frames. It creates an [`Attempt`] only
+//! for a frame that fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,12 +26,12 @@ use crate::{Commit, Decision, Frame, GroupId, ProposeError, ShardKey};
 const CHUNK_FRAMES: usize = SESSION_UNSETTLED_MAX;
 const CHUNK_BYTES: usize = RUN_BYTES_MAX;
 
-/// The chunks of all groups together hold as much as this many full ones.
+/// Limits the frames in flight to all groups together, in multiples of a full chunk.
 const FULL_CHUNKS: usize = 16;
 
 type Outcome = Result<Commit, SessionError>;
 
-/// A frame without an outcome.
+/// A frame that has an id, but no outcome yet.
 struct Open {
     /// The index of its payload.
     index: usize,
@@ -43,11 +44,12 @@ impl Session {
     /// Proposes any number of payloads in order, and calls `report` with the index and the outcome
     /// of each.
     ///
-    /// The call sends the frames in chunks of about a thousand frames or a megabyte, one for each
-    /// group at a time, and takes no more from `payloads` than that. A chunk leaves only when it is
-    /// full or `payloads` ends. The call retries through a failover,
-    /// and each frame is applied at most once. It gives up when a group decides none of its frames
-    /// for `within`.
+    /// The call sends the frames in chunks of about a thousand frames or a megabyte. Each group has
+    /// one chunk in flight at a time, and the call reads no further ahead in `payloads`. A chunk is
+    /// sent only when it is full or `payloads` ends.
+    ///
+    /// The call retries through a failover, and each frame is applied at most once. It times out
+    /// when a group decides none of its frames for `within`.
     ///
     /// The frames of one group are decided in order; groups are independent. A namespace that has
     /// [moved](crate::Moved) keeps the order only among its own frames, and not during its move.
@@ -58,15 +60,17 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// The first frame that is not accepted ends the call with its error, also one that the
-    /// built-in store refuses. All frames before it are accepted. **Later frames of the chunks in
-    /// flight may be applied, too.** `report` gets the outcomes in the order of the payloads, this
-    /// error among them. A payload without a report was not applied, and never will be.
+    /// The call fails with the error of the first frame that is not accepted, or whose operation
+    /// the built-in store refuses. All frames before it are accepted. **Later frames of the chunks
+    /// in flight may be applied, too.**
+    ///
+    /// `report` gets the outcomes in the order of the payloads, including this error. A payload
+    /// without a report was not applied, and never will be.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future leaves the outcomes unknown for the payloads that were taken and not yet
-    /// reported. Each group applies its first few of them, possibly none or all.
+    /// reported. Each group applies a prefix of its share of them, possibly none or all.
     pub async fn propose_all<P: Into<Bytes>>(
         &self,
         payloads: impl IntoIterator<Item = (ShardKey, P)>,
@@ -93,7 +97,8 @@ impl Session {
         }
     }
 
-    /// Gives a payload its id, and returns it with its group.
+    /// Builds the frame for a payload, with a new id. Returns it with the group that must decide
+    /// it.
     fn number(&self, index: usize, mut shard: ShardKey, payload: Bytes) -> (GroupId, Open) {
         let (mut group, mut pool) = (self.backend.group(&shard), self.pool.lock());
         if let Some(moved_to) = pool.moved_to(&shard) {
@@ -109,7 +114,7 @@ impl Session {
         Attempt::new(Arc::new(ticket), &frame.shard, frame.payload)
     }
 
-    /// Returns the outcomes in the order of the payloads.
+    /// Proposes the chunks concurrently, and returns the outcomes in the order of the payloads.
     async fn decide_chunks(&self, mut chunks: Chunks, within: Duration) -> Vec<(usize, Outcome)> {
         let (mut outcomes, mut deadline) = (Vec::new(), None);
         while !chunks.is_empty() {
@@ -174,7 +179,8 @@ impl Session {
         chunk
     }
 
-    /// Opens the session id of a frame if necessary. Returns false on a timeout.
+    /// Opens the frame's session in `group`, unless it is open already. Returns `false` on a
+    /// timeout.
     async fn open_id_of(
         &self,
         group: GroupId,
@@ -213,7 +219,8 @@ impl Session {
 
 type Chunks = BTreeMap<GroupId, Chunk>;
 
-/// Takes frames until one chunk is full, or all together are.
+/// Sorts frames into one chunk per group, until one chunk is full or the total reaches
+/// `FULL_CHUNKS`.
 fn next_chunks(frames: impl Iterator<Item = (GroupId, Open)>) -> Chunks {
     let (mut chunks, mut all_bytes) = (Chunks::new(), 0);
     for (all_frames, (group, open)) in (1..).zip(frames) {
@@ -240,10 +247,10 @@ const fn is_final(decision: &Decision) -> bool {
 /// The frames that are in flight to one group.
 struct Chunk {
     group: GroupId,
-    /// In the order of their payloads.
+    /// The frames without an outcome, in the order of their payloads.
     open: Vec<Open>,
     outcomes: Vec<(usize, Outcome)>,
-    /// The frames that another group must decide.
+    /// The frames whose namespace has moved, each with the group that must now decide it.
     moved: Vec<(GroupId, Open)>,
     bytes: usize,
 }

@@ -56,7 +56,8 @@ impl Window {
             .or_else(|| self.0.binary_search_by_key(&serial, |slot| slot.serial).ok())
     }
 
-    /// Settles the oldest serial if its attempt is idle. Returns whether the window has room.
+    /// Settles the oldest serial if its attempt is idle. Returns whether the window has a free
+    /// slot.
     pub(super) fn evict_oldest(&mut self) -> bool {
         if let Some(&Slot { serial, state: SerialState::Idle }) = self.0.front() {
             self.set(serial, SerialState::Finished);

@@ -9,7 +9,8 @@ use bytes::Bytes;
 
 use crate::{Accepted, Cursor, Handler, HandlerError};
 
-/// std's lock, because its poisoning keeps a closure that has panicked from running again.
+/// A handler that calls a closure. It uses std's `Mutex`, whose poisoning keeps the closure from
+/// running again after a panic.
 pub(crate) struct ClosureHandler<F>(Mutex<F>);
 
 impl<F> ClosureHandler<F> {

@@ -41,8 +41,9 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     /// and covers all subscribed groups: a new subscription from it continues exactly where this
     /// subscription is. `replies` is `None` unless the handler [wants](Self::wants_replies) them.
     ///
-    /// `batch` is empty at the start, about once a second while the cursor passes frames outside
-    /// the scope, and when the node or client closes. Store that cursor too.
+    /// The handler is also called with an empty `batch`: at the start, about once a second while
+    /// the subscription skips frames outside its scope, and when the node or client closes. Store
+    /// the cursor of these calls too.
     ///
     /// # Errors
     ///
@@ -68,9 +69,11 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Returns whether to fail with [`Compacted`](crate::SubscribeError::Compacted) instead of
-    /// reading old log in which refused commands of replicated types lack their
-    /// [mark](crate::Outcomes::void).
+    /// Returns whether the handler must never get a refused command of a replicated type.
+    ///
+    /// Nodes [mark](crate::Outcomes::void) refused commands, and do not deliver them. Old log
+    /// entries may lack these marks. If this returns `true`, a subscription that would read those
+    /// entries fails with [`Compacted`](crate::SubscribeError::Compacted).
     fn needs_void_marks(&self) -> bool {
         false
     }

@@ -22,7 +22,7 @@ pub const UNSAFE_CHANGE: &str = "unsafe policy change: ";
 /// Begins the detail of a denial that refuses all writes since a driver switch or a restore.
 pub const LOCKOUT: &str = "the rules are from another driver";
 
-/// Follows the detail of a denial by the default rules, and precedes its advice.
+/// In a denial by the default rules, separates the detail from the advice on how to get the right.
 pub const DEFAULT_RULES: &str =
     "; without access rules, only the names in cluster.admin have rights; ";
 

@@ -1,8 +1,8 @@
 //! Decodes MessagePack from a disk or a peer.
 //!
 //! `depth_max` limits the nesting of lists and maps, because deeper data could overflow the stack.
-//! `rmp-serde` does not count the variants of enums. So for a type whose variant can hold the type
-//! itself, first decode the bytes as [`IgnoredAny`](serde::de::IgnoredAny), which counts them.
+//! `rmp-serde` does not count nested enum variants towards this limit. For a recursive enum, first
+//! decode the bytes as [`IgnoredAny`](serde::de::IgnoredAny), which does count them.
 
 use rmp_serde::Deserializer;
 use rmp_serde::decode::{Error, ReadRefReader};
@@ -33,7 +33,8 @@ fn decoder(bytes: &[u8], depth_max: usize) -> Decoder<'_> {
     decoder
 }
 
-/// The decoder does not show its position, but fails in this way only if no byte is left.
+/// Returns whether all input is consumed. The decoder does not expose its position, so this tries
+/// to read one more value: `InvalidMarkerRead` occurs only if no byte is left.
 fn is_at_end(decoder: &mut Decoder<'_>) -> bool {
     matches!(bool::deserialize(decoder), Err(Error::InvalidMarkerRead(_)))
 }

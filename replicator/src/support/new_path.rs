@@ -1,30 +1,31 @@
-//! The form that the path of a new directory must have.
+//! Checks the path of a new directory for likely mistakes.
 //!
-//! `nas:/backups`, `~/data` and `$DATA` name other places to scp or a shell. Taken as relative
-//! paths, they would silently keep data in the working directory. The prefix `./` permits any name.
+//! scp or a shell would expand `nas:/backups`, `~/data` and `$DATA`, but quorate does not. It would
+//! treat them as relative paths, and silently keep data in the working directory. To use such a
+//! name on purpose, prefix it with `./`.
 
 use std::path::{Component, Path};
 
 use crate::{ErrorKind, into_error};
 
-/// Why a path is probably not meant as one. It omits the path, which may contain a password.
+/// Why a path is probably a mistake. The message omits the path, which may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnusualPath {
-    /// Its first component has this character.
+    /// The path is relative, and its first component has this suspicious character, such as `~`.
     #[error(
         "is no plain relative path, because of the {0:?} in its first part: quorate expands no `~` \
          or variable, and reaches no HOST:PATH. Use an absolute path, or begin with `./` for a \
          local directory of that name"
     )]
     Relative(char),
-    /// It begins like `s3//bucket`.
+    /// The path looks like a URL without its colon, such as `s3//bucket`.
     #[error(
         "looks like a URL without its `:`; add that, or begin with `./` for a local directory of \
          that name"
     )]
     Url,
-    /// It has a control character.
+    /// The path contains this control character.
     #[error("has the control character {0:?}, perhaps from the end of a line; remove it")]
     Control(char),
 }
@@ -42,7 +43,7 @@ into_error!(UnusualPath);
 ///
 /// # Errors
 ///
-/// The path is probably meant as something else.
+/// The path looks like a URL, a remote path or an unexpanded variable, or has a control character.
 pub fn check(path: &Path) -> Result<(), UnusualPath> {
     let text = path.to_string_lossy();
     if let Some(control) = text.chars().find(|it| it.is_control()) {

@@ -25,8 +25,9 @@ pub type Export = Box<dyn FnOnce(&mut dyn Write) -> Result<(), DatabaseError> + 
 
 /// The database of a state machine.
 ///
-/// *Records* are pairs of the host, which the database stores beside its own content. The host
-/// ignores the machine's `begin_checkpoint`, and passes no pairs of a snapshot to its `restore`.
+/// *Records* are key-value pairs of the host, which the database stores beside its own content. For
+/// a machine with a database, the host ignores `begin_checkpoint`, and passes no pairs of a
+/// snapshot to `restore`.
 pub trait OwnDisk {
     /// Opens the database, and returns its records. Keeps `directory` until the database is closed.
     fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, DatabaseError>;
@@ -62,7 +63,7 @@ pub trait OwnDisk {
     fn readers(&self) -> Option<Arc<dyn Readers>>;
 }
 
-/// Why a step of a database has failed.
+/// Why an operation on a database has failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DatabaseError {
@@ -82,7 +83,7 @@ pub enum DatabaseError {
         /// The failure, which every later commit reports again.
         source: Arc<Self>,
     },
-    /// The records are corrupt.
+    /// The host's records in the database do not match their checksum.
     #[error(
         "its records do not match their checksum; move it away, and the node rebuilds it from its \
          log or from a peer, or else restore a backup"

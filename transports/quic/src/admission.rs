@@ -5,7 +5,7 @@
 //! 2. Under load, or after many failed handshakes, every dialler must validate its address first.
 //!    Validation needs no local state.
 //! 3. Each address has a limited share of the handshakes, and a rate limit.
-//! 4. An address with many open handshakes yields one to an address with fewer, so idle handshakes
+//! 4. An address with many open handshakes loses one to an address with fewer, so idle handshakes
 //!    cannot lock out other diallers.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};

@@ -129,7 +129,7 @@ async fn take(
 /// Why a complete body is refused.
 #[derive(Debug, thiserror::Error)]
 enum FinishError {
-    /// The result of [`BulkSink::finish`].
+    /// [`BulkSink::finish`] has returned this error.
     #[error("{reason}")]
     Sink { reason: String },
     #[error("the receiver is shutting down")]

@@ -51,8 +51,8 @@ impl CertificateInfo {
         self.left(now) < validity_period / 3
     }
 
-    /// Returns the time from which the renewal is overdue: the last quarter of the validity period,
-    /// but at most its last 30 days.
+    /// Returns when to start warning that the renewal is overdue. That is a quarter of the validity
+    /// period before the expiry, but at most 30 days.
     pub fn warning(&self) -> SystemTime {
         const NOTICE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
         let validity_period = self.not_after.duration_since(self.not_before).unwrap_or_default();

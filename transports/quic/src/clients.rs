@@ -31,7 +31,7 @@ pub trait Clients: fmt::Debug + Send + Sync + 'static {
     async fn serve(&self, client: &ClientName, lane: Lane);
 }
 
-/// The refusal of a client by a node that has no connection to spare.
+/// The error for a new client when the node has reached `limits.clients_max`.
 #[derive(Debug, thiserror::Error)]
 #[error("{node} serves {max} clients already (limits.clients_max); dial another node")]
 pub(crate) struct ClientsFull {

@@ -17,8 +17,9 @@ use crate::{CredentialError, Identity, Secret, Subject, certificate, files, pem}
 const FOUNDERS: &str = "founders:";
 const FOUND_UNTIL: &str = "found-until:";
 const ADMIN: &str = "admin:";
-/// Follows the founders if there is an administrator. Release 0.1.5 then refuses the secret; it
-/// would otherwise ignore the administrator, and give all rights to every client.
+/// A suffix for the list of founders in a secret that names an administrator. It makes release
+/// 0.1.5 refuse the secret. That release would otherwise ignore the administrator, and give all
+/// rights to every client.
 const NEEDS_RELEASE: &str = " (needs quorate 0.2)";
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
@@ -99,7 +100,8 @@ impl ClusterSecret {
         &self.admin
     }
 
-    /// Returns the [`admin`](Self::admin) in the text of a secret, even of an expired one.
+    /// Reads only the [`admin`](Self::admin) from the text of a secret. Unlike `parse`, this also
+    /// works if the secret has expired.
     pub fn admin_in(text: &Secret) -> String {
         value(&tidy(text), ADMIN).unwrap_or_default().into()
     }
@@ -240,7 +242,7 @@ impl fmt::Debug for ClusterSecret {
 }
 
 fn tidy(text: &Secret) -> String {
-    // The space tells the label from a founder such as `admin:7410`.
+    // The trailing space distinguishes the label from a founder's address such as `admin:7410`.
     pem::tidy(text.expose(), &[FOUNDERS, FOUND_UNTIL, "admin: "])
 }
 

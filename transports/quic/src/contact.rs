@@ -3,9 +3,9 @@
 //! Both nodes dial, so that either finds the other after a restart. Two connections may therefore
 //! open concurrently. These rules make both ends select the same one:
 //!
-//! 1. A process never replaces the connection of another process, which may still be running. The
-//!    exception is a hello from the connection's own socket address: only one process can have it,
-//!    so the peer has restarted in place.
+//! 1. If two processes run as the same peer, the second does not replace the connection of the
+//!    first, which may still be running. The exception is a hello from the connection's own socket
+//!    address: only one process can have that address, so the peer has restarted in place.
 //! 2. Within an incarnation, a hello is accepted if the peer dialled after the active connection
 //!    was established, because the peer must have lost that connection. An earlier hello is stale.
 //! 3. If both nodes dial and there is no connection yet, the dial of the lower node id wins, and
@@ -37,20 +37,21 @@ pub(crate) struct Contact {
     linked: Option<Linked>,
     /// The number of connections established so far.
     generation: u64,
-    /// The peer's refusal of this process, if the last dial has ended with one.
+    /// Set if the peer refused the last dial because it is connected to another process of this
+    /// node.
     refused: Option<Refusal>,
 }
 
-/// Why a process does not get the connection that another process of its node has.
+/// Why a dial is refused when another process with the same node id already has the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The other process may have crashed.
+    /// The other process may have crashed, so its connection may still time out.
     Taken,
-    /// The other process still runs.
+    /// The other process is known to be running: the node runs twice.
     Duplicate,
 }
 
-/// What the protocol knows about the active connection.
+/// What QUIC or TCP reports about the active connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Active {
     /// The present remote address, which a NAT can change.
@@ -78,20 +79,25 @@ struct Linked {
     rival: Option<Rival>,
 }
 
-/// The last other process of the peer that has asked for the active connection.
+/// A second process with the peer's node id, which dials while the first has the connection. Only
+/// the most recent one is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rival {
     incarnation: u64,
     pub(crate) from: SocketAddr,
+    /// When the rival's first hello arrived.
     first: Duration,
+    /// When the rival's latest hello arrived.
     pub(crate) last: Duration,
-    /// [`Active::arrived`], once the data from before the first hello has had time to arrive.
+    /// [`Active::arrived`] at the rival's previous hello. If the counter grows, the connected
+    /// process is alive. `None` at first, while data sent before a crash may still be in flight.
     arrived: Option<u64>,
     pub(crate) refusal: Refusal,
 }
 
 impl Rival {
-    /// Records a further hello.
+    /// Records a hello of the rival, and changes the refusal to `Duplicate` once the connected
+    /// process has proved to be alive.
     fn refuse(&mut self, now: Duration, active: Active, limits: &Limits) {
         let waited = now.saturating_sub(self.first);
         // The connection of a crashed process would have timed out by now.
@@ -116,7 +122,7 @@ pub(crate) enum HelloOutcome {
     /// The dial is no newer than the active connection. This is normal when two nodes dial each
     /// other at startup.
     Late,
-    /// Another process of the peer has the active connection, from this address.
+    /// Another process of the peer has the active connection. The address is that process's.
     Taken(SocketAddr, Refusal),
 }
 
@@ -180,7 +186,8 @@ impl Contact {
         Some(self.link(now, theirs))
     }
 
-    /// Records the end of a dial, and whether the peer has refused it for another process.
+    /// Records the end of a dial. `refusal` is set if the peer refused the dial because it is
+    /// connected to another process of this node.
     pub(crate) fn end_dial(&mut self, attempt: u64, refusal: Option<Refusal>) {
         self.dialling = self.dialling.filter(|dial| dial.attempt != attempt);
         self.refused = refusal.filter(|_| !self.is_linked());
@@ -241,12 +248,14 @@ impl Contact {
         self.linked.map(|linked| linked.since)
     }
 
-    /// Returns the refusal with which the peer keeps this process waiting.
+    /// Returns the refusal of the last dial, if the peer is connected to another process of this
+    /// node.
     pub(crate) fn refused(&self) -> Option<Refusal> {
         self.refused
     }
 
-    /// Returns the other process of the peer that this node has refused.
+    /// Returns the second process of the peer, if one has dialled during the active connection and
+    /// was refused.
     pub(crate) fn rival(&self) -> Option<Rival> {
         self.linked?.rival
     }

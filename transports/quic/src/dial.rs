@@ -32,7 +32,8 @@ enum Failure {
     Overtaken,
     /// The peer is connected to another process of this node.
     Taken(Refusal, String),
-    /// The peer has accepted, but this process waits for another process of this node.
+    /// The peer has accepted, but this process has closed the connection, because a different peer
+    /// has reported another process of this node.
     TakenElsewhere(String),
 }
 
@@ -63,7 +64,8 @@ pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
                 node.changed();
             }
             Err(Failure::Taken(_, reason) | Failure::TakenElsewhere(reason)) => {
-                // If the other process has crashed, this one should follow it soon.
+                // Redial often, so that this process takes over soon if the other process has
+                // crashed.
                 pause_max = node.limits.keep_alive / 4;
                 peer.refused(reason);
                 node.changed();

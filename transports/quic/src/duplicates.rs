@@ -3,12 +3,13 @@
 //! Each peer keeps the process that it is connected to, and refuses the other (`contact.rs`). The
 //! refused process keeps dialling, because the connected one may have just crashed.
 //!
-//! If it can believe the refusal, it does more, because only one process may vote as the node:
+//! Only one process may vote as the node. If peers are trusted not to be Byzantine, the refused
+//! process therefore also restricts itself:
 //!
-//! - While one peer refuses it, it stays away from the others.
-//! - Once the connected process has shown that it still runs, the refused one never connects. Its
-//!   data lacks what the other has acknowledged since. It stores nothing about that, so a restart
-//!   lets an operator choose it.
+//! - While one peer refuses it, it makes no new connection to the other peers.
+//! - Once the connected process has proved to be alive, the refused process never connects, because
+//!   its data lacks what the connected process has acknowledged since. This state is not persisted,
+//!   so an operator can choose the refused process by restarting it.
 
 use quorate_replicator::NodeId;
 
@@ -27,20 +28,24 @@ pub(crate) fn reason_to_wait(node: &Node, peer: &Peer) -> Option<String> {
     node.trusts_peers().then(|| waits(node, other.id))
 }
 
-/// Returns why this process dials `peer` no more. A duplicate still dials those that refuse it, so
-/// that they report it.
+/// Returns why this process must stop dialling `peer`, if it is a known duplicate. It still dials
+/// the peers that refuse it, so that they keep reporting the duplicate in their status.
 pub(crate) fn reason_not_to_dial(node: &Node, peer: &Peer) -> Option<String> {
     let witness = node.duplicate_at.get()?;
     peer.contact(|contact| contact.refused().is_none()).then(|| stays_away(node, *witness))
 }
 
-/// Follows a refusal by `peer`, and closes the connections that were made just before it.
+/// Handles a refusal by `peer`, which is connected to another process of this node.
+///
+/// If peers are trusted, this closes the connections that were established within the last
+/// handshake timeout, and may mark this process as a duplicate until it restarts.
 pub(crate) fn give_way(node: &Node, peer: &Peer, refusal: Refusal) {
     if !node.trusts_peers() {
         return;
     }
     let (peers, since) = (node.peers(), node.now().saturating_sub(node.limits.handshake_timeout));
-    // An original that the other peers have kept goes on serving them.
+    // A process that is still connected to other peers may be the original, so do not mark it as
+    // the duplicate.
     let is_kept = peers.values().any(|other| other.contact(|contact| contact.is_linked()));
     if refusal == Refusal::Duplicate && !is_kept {
         node.duplicate_at.get_or_init(|| peer.id);
@@ -58,7 +63,7 @@ fn stays_away(node: &Node, witness: NodeId) -> String {
     format!("{witness} has seen another process of {} run, so this one waits for good", node.id)
 }
 
-/// Describes a node that runs twice: this one, or a peer.
+/// Returns a message for the status if this node or a peer runs in two processes at once.
 pub(crate) fn describe(node: &Node) -> Option<String> {
     if let Some(witness) = node.duplicate_at.get() {
         return Some(stays_away(node, *witness));

@@ -21,7 +21,8 @@ use crate::{CertificateInfo, CredentialError, Identity, Subject, certificate, fi
 pub struct ForeignAuthorities {
     /// A verifier for each authority, with the id of the authority's key.
     pub(crate) verifiers: Vec<(String, Arc<dyn ClientCertVerifier>)>,
-    /// The certificate of each verifier, and whether it may vouch for others than itself.
+    /// The certificate of each entry in `verifiers`, and whether it may issue other certificates.
+    /// If not, it authenticates only a client that presents exactly this certificate.
     listed: Vec<(CertificateDer<'static>, bool)>,
     /// The principal of each common name.
     principals: BTreeMap<String, String>,
@@ -50,7 +51,8 @@ impl ForeignAuthorities {
                 WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
             verifiers.push((id, verifier.build().map_err(|it| unusable(&it))?));
         }
-        // Otherwise a self-signed client could issue a certificate for any other principal.
+        // Only an authority that is not itself a client may issue certificates. Otherwise a
+        // self-signed client could issue a certificate for any other principal.
         let may_issue = |der: &CertificateDer<'_>| {
             let is_marked = certificate::parse(der).is_ok_and(|it| it.is_ca());
             let is_client =
@@ -80,7 +82,8 @@ impl ForeignAuthorities {
             && others.iter().all(|der| certificate::key_id(der).is_ok_and(|id| is_allowed(&id)));
         let mut reason = None;
         for ((id, verifier), (listed, may_issue)) in self.verifiers.iter().zip(&self.listed) {
-            // `openssl req -x509` marks a self-signed certificate as an authority.
+            // `openssl req -x509` marks a self-signed certificate as an authority, which the
+            // verifier rejects for a client. Accept it if exactly this certificate is listed.
             let verified = match verifier.verify_client_cert(first, others, UnixTime::now()) {
                 Err(error) if is_authority_as_client(&error) && listed == first => Ok(()),
                 Ok(_) if !may_issue && listed != first => {

@@ -17,7 +17,8 @@ pub trait Introductions: Debug + Send + Sync {
     fn answer(&self, message: &[u8]) -> Result<Bytes, IntroductionRefusal>;
 }
 
-/// Why a node does not answer an introduction. The dialler gets the message as a close reason.
+/// Why a node does not answer an introduction. The dialler gets the error text as the reason for
+/// which its connection was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IntroductionRefusal {

@@ -1,6 +1,6 @@
 //! Looks up host names, so that a slow name server delays only the first connection to each.
 //!
-//! A lookup continues even if the dial that started it gives up. Later dials use the last answer
+//! A lookup continues even if the dial that started it times out. Later dials use the last answer
 //! unless a new one comes soon. An outdated address is harmless, because TLS identifies the other
 //! end.
 
@@ -46,7 +46,7 @@ struct Name {
     is_asked: bool,
 }
 
-/// The table belongs to the process, like the resolver behind it.
+/// Returns the cache of lookups. It is global to the process, like the system's resolver.
 fn names() -> MutexGuard<'static, BTreeMap<String, watch::Sender<Name>>> {
     static NAMES: Mutex<BTreeMap<String, watch::Sender<Name>>> = Mutex::new(BTreeMap::new());
     NAMES.lock()

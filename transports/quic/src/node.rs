@@ -46,9 +46,11 @@ pub(crate) struct Node {
     closed: watch::Sender<bool>,
     /// A copy of `closed` that is cheap to check for each message.
     is_closed: AtomicBool,
-    /// Whether one peer's word suffices to keep this process from the others.
+    /// Whether peers are assumed not to be Byzantine. If so, one peer's report of another process
+    /// of this node stops this process from connecting to the other peers.
     trusts_peers: AtomicBool,
-    /// The peer that has seen another process of this node run. This one then never connects.
+    /// The peer that has reported another running process of this node. Once this is set, this
+    /// process makes no new connection.
     pub(crate) duplicate_at: OnceLock<NodeId>,
     /// Set when all tasks of this node have stopped.
     ended: watch::Sender<bool>,

@@ -165,8 +165,10 @@ impl Peer {
         ask(&mut self.state.lock().hint_limit)
     }
 
-    /// Like [`contact`](Self::contact), but if `number` finds a generation in the result, activates
-    /// `connection` and closes the previous one. `ask` also learns about the latter.
+    /// Runs `ask` like [`contact`](Self::contact), and may make `connection` the active one.
+    ///
+    /// `ask` also gets the state of the current connection. If `number` extracts a generation from
+    /// its result, `connection` becomes active and the previous connection is closed.
     pub(crate) fn link<T>(
         &self,
         connection: &Arc<dyn Connection>,

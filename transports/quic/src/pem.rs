@@ -1,5 +1,5 @@
-//! Reads PEM text, and tolerates the damage of copy and paste. Errors never quote the text, because
-//! it may hold a key.
+//! Reads PEM text, even if copy and paste has mangled it. Errors never quote the text, because it
+//! may hold a key.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! What a network protocol provides: authenticated connections that carry streams of bytes.
 //!
 //! The model is QUIC's. Each stream has flow control of its own, so an unread stream blocks no
-//! other. Only QUIC and TCP implement these traits, which may change in any version. Another
-//! transport implements `Transport` instead.
+//! other. Only QUIC and TCP implement these traits, which may change in any version. To add a
+//! transport of your own, implement `Transport` instead.
 
 use std::fmt::Debug;
 use std::future::poll_fn;
@@ -124,7 +124,7 @@ pub trait Connection: Debug + Send + Sync {
     /// Returns a number that grows whenever data arrives on any stream.
     fn arrived(&self) -> u64;
 
-    /// Grants the remote end its streams and windows. Until then, a node has room only for a hello.
+    /// Grants the remote end its streams and windows. Until then, a node can send only a hello.
     fn admit(&self, remote: Remote, limits: &Limits);
 
     /// Opens a stream in one direction, as soon as the remote end allows another.
@@ -179,11 +179,12 @@ pub enum CloseCode {
     Full = 9,
     /// The node is connected to another process with the dialler's identity.
     Taken = 10,
-    /// The same, and that process has shown that it still runs.
+    /// The node is connected to another process with the dialler's identity, and that process has
+    /// proved to be alive.
     Duplicate = 11,
 }
 
-/// Why a connection has ended, or could not be established. Its texts may be the remote end's.
+/// Why a connection has ended, or could not be established. Its texts may come from the remote end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectionError {
     /// The remote end has closed the connection.
@@ -195,7 +196,7 @@ pub enum ConnectionError {
     },
     /// This end has closed the connection.
     LocallyClosed,
-    /// The remote end has given up its dial.
+    /// The remote end has cancelled its dial.
     Cancelled,
     /// The remote end has refused the connection before the TLS handshake.
     Refused,
@@ -234,8 +235,8 @@ pub enum Ended {
 
 /// The sending direction of a stream. Dropping it finishes it.
 pub trait SendStream: Debug + Send + Sync {
-    /// Takes as much of `chunks` as the receiver has room for, and at least one byte if there is
-    /// any. Returns the number of whole chunks, and cuts what it took off the next one.
+    /// Takes as much of `chunks` as the receiver has capacity for, and at least one byte if there
+    /// is any. Returns the number of whole chunks, and cuts what it took off the next one.
     fn poll_write(
         &mut self,
         context: &mut Context<'_>,

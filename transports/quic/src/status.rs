@@ -32,7 +32,7 @@ pub struct NetworkStatus {
     pub listens_on: SocketAddr,
     /// The peers in the order of their ids.
     pub peers: Vec<PeerStatus>,
-    /// Describes a node that runs in two processes at once: this node, or a peer.
+    /// A warning, if this node or a peer runs in two processes at once.
     pub duplicate: Option<String>,
     /// The connected clients, oldest connection first.
     pub clients: Vec<ClientStatus>,
@@ -58,7 +58,7 @@ pub struct PeerStatus {
     pub address: String,
     /// Whether the peer is connected, or why not.
     pub state: PeerState,
-    /// Whether this process stays away from the peer, because the node has another process.
+    /// Whether this process cannot connect to the peer because another process runs as this node.
     pub is_taken: bool,
     /// The peer's incarnation, if connected.
     pub incarnation: Option<u64>,

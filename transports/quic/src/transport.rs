@@ -188,8 +188,10 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         configured.remove(&id);
     }
 
-    /// Declares that no peer lies. While one peer is connected to another process of this node,
-    /// this process then makes no new connection to the other peers either.
+    /// Declares that no peer is Byzantine, so that one peer's report of a duplicate is believed.
+    ///
+    /// While a peer is connected to another process of this node, this process then makes no new
+    /// connection to the other peers either.
     pub fn trust_peers(&self) {
         self.node.trust_peers();
     }

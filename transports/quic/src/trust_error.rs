@@ -95,7 +95,8 @@ pub(crate) enum Distrust {
 
     #[error("the certificate that {who} presented has expired")]
     ExpiredAfterHandshake { who: String },
-    /// The message goes to the log, and may quote names that the remote end has chosen.
+    /// A certificate that was valid in the handshake has failed a later check. The message is
+    /// sanitised, because it goes to the log and may quote names that the remote end has chosen.
     #[error("{}", printable(&.0.to_string()))]
     AfterHandshake(Box<Self>),
 

@@ -307,7 +307,8 @@ impl PeerVerifier {
     }
 }
 
-/// Returns whether a certificate is valid by its dates, but is marked as an authority.
+/// Returns whether `error` rejects a certificate for being marked as an authority. The verifier
+/// checks the dates first, so the certificate is within its validity period.
 pub(crate) fn is_authority_as_client(error: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) = error else {
         return false;
@@ -315,7 +316,8 @@ pub(crate) fn is_authority_as_client(error: &Error) -> bool {
     cause.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
 }
 
-/// Spells the name of a cause as words. The libraries have only names for most of them.
+/// Turns the name of an error variant into words, such as `BadEncoding` into "bad encoding". The
+/// TLS libraries have no message for most of their errors.
 fn in_words(cause: &dyn fmt::Debug) -> String {
     let name = format!("{cause:?}");
     let letters = name.chars().take_while(char::is_ascii_alphanumeric);

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 /// The most errors that one call reads, and the most ports that are remembered.
 const ERRORS_MAX: usize = 256;
 
-/// Room for an error, and for the other control messages that quinn has asked for.
+/// Buffer space for an error, and for the other control messages that quinn has asked for.
 #[repr(align(8))]
 struct ControlBuffer([u8; 512]);
 

@@ -30,7 +30,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a refusal counts. After this time, Linux sends another one.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Tells the prober that a stream has been written.
+/// Notifies the prober that a stream has been written.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
     has_any: AtomicBool,

@@ -79,7 +79,7 @@ pub(crate) fn open_to_client(limits: &Limits, connection: &quinn::Connection) {
 
 /// The size of the send buffer, which all streams share regardless of their priority.
 ///
-/// A channel fills the buffer up to the window of the peer, so each gets room for the largest
+/// A channel fills the buffer up to the window of the peer, so each gets space for the largest
 /// window. Otherwise entries could keep votes out. Bulk transfers keep to the local window.
 fn send_window_bytes(limits: &Limits) -> u64 {
     let channels = u64::from(MESSAGE_STREAMS) * u64::from(STREAM_WINDOW_BYTES_MAX);

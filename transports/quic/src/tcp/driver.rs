@@ -33,7 +33,7 @@ pub(crate) struct Driver {
     last_heard: Instant,
     keep_alive: Duration,
     idle_timeout: Duration,
-    /// Until then, no silence ends the connection.
+    /// The connection does not time out before this instant, however long the other end is silent.
     grace_ends: Instant,
 }
 
@@ -59,8 +59,8 @@ impl Driver {
         }
     }
 
-    /// Runs until the connection is closed, or returns why it was lost. `closing` gives the reason
-    /// when the endpoint closes.
+    /// Runs until the connection is closed, or returns why it was lost. When the whole endpoint
+    /// closes, `closing` delivers the reason to send to the other end.
     pub(crate) async fn run(
         mut self,
         mut closing: watch::Receiver<Option<String>>,

@@ -39,8 +39,10 @@ const REDIAL_PAUSES: [Duration; 3] =
 /// soon.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// After a timeout, a client's new connections outlast any silence for this long. The cause may be
-/// its own upload, which has filled the queue of a slow link before a round trip was measured.
+/// For this long after a connection of a client has timed out, its new connections do not time out.
+///
+/// The client's own upload may have caused the timeout, by filling the queue of a slow link before
+/// a round trip was measured.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The protocol TLS 1.3 over TCP.
@@ -221,6 +223,8 @@ struct Connector {
     limits: Limits,
     /// [`GRACE`] for a client, and zero for a node.
     grace: Duration,
+    /// New connections do not time out before this instant. Each timeout moves it to `grace` from
+    /// now.
     grace_ends: Arc<Mutex<Instant>>,
     tasks: Arc<TaskSet>,
     /// The reason for which the endpoint has closed. Each driver has a receiver.

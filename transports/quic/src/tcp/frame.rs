@@ -27,7 +27,7 @@ pub(crate) enum Kind {
     Reset = 4,
     /// The receiver wants no more of the stream.
     Stop = 5,
-    /// The receiver has room for `value` more bytes of the stream.
+    /// The receiver has capacity for `value` more bytes of the stream.
     Credit = 6,
     /// The other end may open `value` more streams. The subject is their class.
     Streams = 7,
@@ -60,7 +60,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Parses a head.
+    /// Parses the fixed-size header of a frame.
     pub(crate) fn read(bytes: &[u8; HEAD_BYTES]) -> Result<Self, Violation> {
         use Kind::*;
 

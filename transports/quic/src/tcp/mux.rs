@@ -1,7 +1,7 @@
 //! Multiplexes streams over one ordered connection. No I/O and no clock.
 //!
-//! 1. A sender never sends more than the receiver has room for. The receiver can therefore always
-//!    read the connection, and an unread stream blocks no other.
+//! 1. A sender never sends more than the receiver has capacity for. The receiver can therefore
+//!    always read the connection, and an unread stream blocks no other.
 //! 2. Frames without data go first, then data by priority. Streams of one priority take turns.
 //! 3. All output follows from the state, so no input can make a queue of answers grow.
 //!
@@ -223,13 +223,14 @@ impl Mux {
         self.ping_due = Some(u64::try_from(now.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// Returns how long the other end may be silent. After a lost packet, TCP delivers nothing
-    /// until it has repeated the packet, which takes a few round trips.
+    /// Returns how long the other end may be silent: the idle timeout plus three round trips. After
+    /// a lost packet, TCP delivers nothing until it has retransmitted the packet, which takes a few
+    /// round trips.
     pub(crate) fn silence_max(&self, idle_timeout: Duration) -> Duration {
         idle_timeout + 3 * self.round_trip
     }
 
-    /// Ends the connection, and tells the other end.
+    /// Ends the connection, and notifies the other end.
     pub(crate) fn close(&mut self, code: u32, reason: &str) {
         self.close_as(ConnectionError::LocallyClosed, code, reason);
     }

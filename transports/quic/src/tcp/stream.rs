@@ -33,7 +33,7 @@ pub(crate) struct Sending {
     pub(crate) priority: i32,
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
-    /// The room at the receiver, beyond what is queued.
+    /// The free capacity at the receiver, beyond what is queued.
     credit: usize,
     end: Option<End>,
     is_end_sent: bool,
@@ -57,7 +57,7 @@ impl Sending {
         }
     }
 
-    /// Queues what fits the receiver's room and `window`. Returns the number of whole chunks.
+    /// Queues what fits the receiver's capacity and `window`. Returns the number of whole chunks.
     pub(crate) fn write(
         &mut self,
         chunks: &mut [Bytes],
@@ -240,7 +240,7 @@ impl Receiving {
         Ok(())
     }
 
-    /// Returns the room that the sender should learn of. Small amounts wait, to save frames.
+    /// Returns the free capacity to report to the sender. Small amounts wait, to save frames.
     pub(crate) fn credit_due(&self, window: u32) -> Option<u32> {
         let room = window.saturating_sub(self.allowed_bytes + self.unread_bytes);
         (room >= window / 4 && self.end.is_none() && !self.is_dropped).then_some(room)
