@@ -6,7 +6,7 @@
 //! curl localhost:8080/tenants/acme/tasks                  # a moment later, the task is done
 //! ```
 //!
-//! That is one durable node. For a cluster, start each process with `QUORATE_CONFIG` set to the
+//! This runs one durable node. For a cluster, start each process with `QUORATE_CONFIG` set to the
 //! `node.toml` of its node. The code is the same for every driver.
 
 use std::convert::Infallible;
@@ -31,7 +31,7 @@ struct Tasks {
     last: u64,
     open: Map<u64, String>,
     done: Map<u64, String>,
-    /// The highest token of a scheduler so far.
+    /// The highest fencing token that a scheduler has used. Each new scheduler has a higher one.
     fence: u64,
 }
 
@@ -54,7 +54,7 @@ impl Replicated for Tasks {
                 self.open.insert(self.last, title);
                 Some(self.last)
             }
-            // This scheduler has stalled, and a successor has taken over.
+            // An old token comes from a scheduler that has stalled and been replaced.
             Command::Finish { token, .. } if token < self.fence => None,
             Command::Finish { task, token } => {
                 self.fence = token;
@@ -88,7 +88,8 @@ fn answer<T>(result: Result<T, Error>) -> Answer<T> {
         let status = match error.kind() {
             ErrorKind::Invalid => StatusCode::BAD_REQUEST,
             ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-            // The task may exist. With `State::with_key`, a caller could repeat its request.
+            // The task may have been added. With an idempotency key (`State::with_key`), the caller
+            // could safely repeat its request.
             ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
@@ -96,7 +97,8 @@ fn answer<T>(result: Result<T, Error>) -> Answer<T> {
     })
 }
 
-/// Runs on one node at a time. It is dropped when that node loses the election.
+/// Runs the open tasks while this node is the elected scheduler. The election drops this future
+/// when the node loses that role.
 async fn schedule(node: &Node, token: u64) -> Infallible {
     eprintln!("schedules with token {token}");
     loop {
@@ -110,7 +112,7 @@ async fn schedule(node: &Node, token: u64) -> Infallible {
 async fn finish_open_tasks(node: &Node, token: u64) -> Result<(), Error> {
     let mut tenants = node.states::<Tasks>();
     while let Some(tenant) = tenants.next().await? {
-        // A limit for each turn keeps one tenant from delaying all others.
+        // At most 100 tasks per tenant and pass, so that one tenant cannot delay all others.
         let oldest = |tasks: &Tasks| Vec::from_iter(tasks.open.keys().copied().take(100));
         for task in tenant.read(oldest).await? {
             eprintln!("runs task {task} of {}", tenant.namespace());
@@ -123,7 +125,7 @@ async fn finish_open_tasks(node: &Node, token: u64) -> Result<(), Error> {
 async fn serve() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).ok_or("usage: task_service ADDRESS:PORT")?;
     let listener = tokio::net::TcpListener::bind(address).await?;
-    // Without waiting for a quorum, so that /health can say what is missing.
+    // Open without waiting for a quorum, so that /health can report what is missing.
     let node = NodeBuilder::new(Config::from_env()?).register::<Tasks>().no_wait().open().await?;
     let node = Arc::new(node);
     node.serve_clients()?;
@@ -144,7 +146,7 @@ async fn serve() -> Result<(), Box<dyn std::error::Error>> {
     let election = node.locks().election(&ShardKey::new("service", "elections")?, "scheduler");
     let own = Arc::clone(&node);
     let scheduler = tokio::spawn(async move {
-        // The node must go on without its scheduler, because the others need its vote.
+        // If the election fails, keep the node running: the other nodes need its vote.
         let Err(error) = election.run(async move |token| schedule(&own, token).await).await;
         eprintln!("no longer schedules: {error}");
     });
@@ -153,7 +155,8 @@ async fn serve() -> Result<(), Box<dyn std::error::Error>> {
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}
     }
-    // Another process takes over, while this one gives its requests ten seconds to finish.
+    // Stop the scheduler first, so that another process can take over while the open requests get
+    // ten seconds to finish.
     scheduler.abort();
     drop(stop);
     _ = tokio::time::timeout(Duration::from_secs(10), server).await;

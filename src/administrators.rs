@@ -11,16 +11,19 @@ use quorate_shard::access::{DefaultRules, EVERYONE, ROOT};
 /// The setting `cluster.admin` of a running node.
 #[derive(Debug, Default)]
 pub(crate) struct Administrators {
-    /// `None` if every client has all rights.
+    /// The default rules, which apply until the cluster has access rules. `None` if every client
+    /// has all rights.
     pub(crate) rules: Option<DefaultRules>,
-    /// Whether the node stores the rules as the cluster's first ones.
+    /// Whether the node must write `rules` to the replicated policy, so that all nodes enforce
+    /// them.
     pub(crate) must_store: bool,
+    /// Whether neither the setting nor the secret has a value. An explicit `*` counts as set.
     is_unset: bool,
     has_clients: AtomicBool,
 }
 
 impl Administrators {
-    /// What a valid setting looks like.
+    /// The error message for an invalid setting.
     pub(crate) const FORM: &str = "must be `*`, or names with commas between them; a name has at most 64 letters, digits and \
          . _ - @";
 
@@ -28,31 +31,38 @@ impl Administrators {
         setting.is_empty() || DefaultRules::new(names(setting), false).is_ok()
     }
 
-    /// Combines the valid `setting` with `of_secret`: the line `admin:` of the node's secret, which
-    /// is empty if the secret has no such line.
+    /// Chooses the administrators from `setting`, the validated `cluster.admin`, or else from the
+    /// cluster's secret.
+    ///
+    /// `of_secret` is the secret's `admin:` line. It is empty if the secret lacks that line, and
+    /// `None` if the node has no secret. `can_grant` is whether the node can change the policy.
     pub(crate) fn new(setting: &str, of_secret: Option<&str>, can_grant: bool) -> Self {
         let chosen = if setting.is_empty() { of_secret.unwrap_or_default() } else { setting };
         if chosen.is_empty() || names(chosen).any(|name| name == EVERYONE) {
             return Self { is_unset: chosen.is_empty(), ..Self::default() };
         }
         let rules = DefaultRules::new(names(chosen), can_grant).expect("the names were checked");
-        // A node that joins with only such a secret knows no administrator, and would be open.
+        // If the secret names no administrator, a node that joins with only the secret would give
+        // every client all rights. Storing the rules in the cluster prevents that.
         let must_store = can_grant && of_secret == Some("");
         let rules = if must_store { rules } else { rules.with_monitoring() };
         Self { rules: Some(rules), must_store, ..Self::default() }
     }
 
-    /// Records that the node serves `principal`, or with `None` any client of the cluster.
+    /// Records that the node serves the client `principal`. `None` means that it has begun to serve
+    /// all clients of the cluster.
     pub(crate) fn note_client(&self, principal: Option<&str>) {
         if principal != Some(ROOT) {
             self.has_clients.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Describes the danger if every client has all rights, and no setting says so.
+    /// Returns the message of the problem `access_open`, if the node serves clients with neither
+    /// access rules nor `cluster.admin`.
     pub(crate) fn problem(&self, status: &Status, shards: Option<&Shards>) -> Option<String> {
         let has_rules = |shards: &Shards| shards.policies().iter().any(|it| it.is_enforced());
-        // A node that is not ready may have yet to replay its rules.
+        // Wait until the node is ready: before that, its log may hold rules that it has not
+        // replayed.
         let is_open = self.is_unset
             && self.has_clients.load(Ordering::Relaxed)
             && status.health == Health::Ready
@@ -73,7 +83,7 @@ mod tests {
 
     #[test]
     fn setting_overrides_the_secret_and_is_stored_if_the_secret_names_no_administrator() {
-        // The setting and the secret; the administrators, monitoring, and whether rules are stored.
+        // Columns: setting, secret, and the expected (administrators, monitoring, `must_store`).
         for (setting, of_secret, expected) in [
             ("", None, None),
             ("", Some(""), None),

@@ -122,12 +122,13 @@ impl NodeBuilder {
         self
     }
 
-    /// Makes opening return without a quorum, so that the program can serve its diagnostics.
+    /// Makes `open` return without waiting for a quorum, so that the program can serve diagnostics.
     ///
-    /// Until the node is [ready](Node::ready), its status says what it waits for, calls wait or
-    /// time out, and local reads may see an old state. A node with a
-    /// [secret](crate::config::ClusterConfig) and no data still waits until it has found its
-    /// cluster.
+    /// Until the node is [ready](Node::ready), its status says what it waits for. Calls wait or
+    /// time out, and local reads may see an old state.
+    ///
+    /// A node with a [secret](crate::config::ClusterConfig) and no data still waits until it has
+    /// discovered its cluster.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -143,12 +144,16 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets a single node go on although this program gives its last commands other outcomes.
+    /// Lets a single node start although this build replays its log with different outcomes.
     ///
-    /// `difference` is the text that the failed start has named. [`open`](Self::open) then copies
-    /// the data directory, and continues in a new timeline, which holds effects. It changes nothing
-    /// if there is another difference, or none. The setting `node.consent`, or the file `CONSENT`
-    /// in the data directory, may have the text instead.
+    /// After a code change, replaying the last commands can give other results than were recorded,
+    /// and the node refuses to start. Pass the text that this error names as `difference`.
+    /// [`open`](Self::open) then copies the data directory and continues in a new timeline, in
+    /// which effects wait until they are released. The override applies only to that one
+    /// difference.
+    ///
+    /// You can also put the text in the setting `node.consent`, or in the file `CONSENT` in the
+    /// data directory.
     ///
     /// With custom shards or a custom machine, pass the text to [`Drivers::switch`] instead.
     #[cfg(feature = "hosted")]
@@ -316,14 +321,15 @@ struct Connected {
     forming: Option<crate::forming::Forming>,
 }
 
-/// What a node is made of, apart from its configuration and its transport.
+/// The components of a node, apart from its configuration and its transport.
 struct Parts<'a> {
     drivers: Drivers,
     /// Takes precedence over `drivers`.
     registry: Option<Registry>,
     clock: Arc<dyn Clock>,
     machine: Box<dyn StateMachine>,
-    /// The state of `machine` or the guards of its database.
+    /// The built-in store inside `machine`, if any. For a database, it holds the access rules and
+    /// type versions.
     shards: Option<&'a Shards>,
     reports: Arc<Reports>,
 }
@@ -338,8 +344,8 @@ async fn connect(
     if transport.is_none() {
         crate::open_files::tcp::lower_limits(config)?;
     }
-    // A damaged node opens and closes a transport to wait for its peers. A transport that the
-    // program has passed in could not be opened again.
+    // A node with corrupt data opens and closes a transport to wait for its peers. Skip that if the
+    // program has passed in its own transport, which could not be reopened.
     #[cfg(feature = "hosted")]
     if transport.is_none() {
         Box::pin(crate::rejoin::set_aside_if_damaged(config, transports)).await?;
@@ -408,8 +414,8 @@ async fn start(
         shards.set_default_rules(rules);
     }
     let tasks = Tasks::new(&backend, &reports);
-    // Only a node with a transport must store its revocations. Any other serves no client
-    // until it has replayed its log, which contains them.
+    // A node with a transport accepts connections before it has replayed its log, so it must store
+    // the revoked keys separately. Any other node gets them from the log in time.
     if transport.is_some() {
         tasks.spawn(revocations.keep_stored(config, Arc::clone(&reports)));
     }
@@ -466,7 +472,9 @@ fn environment(
     env.durability = config.node.durability;
     env.members = config.node.members();
     env.transport = transport.cloned();
-    // A node without peers serves no client until it has replayed its log.
+    // Notice changes of the access policy that are in the log but not yet applied, so that clients
+    // are not served under outdated rules. A node without a transport needs no such check: it
+    // serves no client until it has replayed its log.
     #[cfg(feature = "quic")]
     if let Some(shards) = shards.filter(|_| transport.is_some()).cloned() {
         env.on_unapplied = Some(Arc::new(move |frame| shards.expect_policy_of(frame)));
@@ -474,7 +482,7 @@ fn environment(
     Ok(env)
 }
 
-/// Opens the configured driver. An error in its table names the place in the file.
+/// Opens the configured driver. An error in its settings includes their location in the file.
 async fn open_driver(
     config: &mut Config,
     registry: &Registry,
@@ -492,7 +500,8 @@ async fn open_driver(
         (error, _) => config.problem_with("driver.kind", error.to_string()).into(),
     })?;
     if !config.node.data_dir.is_dir() {
-        // The driver keeps its data elsewhere, as on a simulated disk.
+        // The driver has not created the data directory, for example because it uses a simulated
+        // disk. The node must then not write its own files there.
         config.node.durability = Durability::Memory;
     }
     Ok(backend)

@@ -90,8 +90,8 @@ pub fn network(config: &Config) -> Result<crate::NetworkConfig, ConfigError> {
     network::settings(config)
 }
 
-/// Returns each `host:port` that may be the node's own: with a cluster's secret, the configuration
-/// does not tell which node it is.
+/// Returns each `host:port` that may be the node's own. With a cluster's secret there can be
+/// several, because the configuration does not say which node this is.
 ///
 /// # Errors
 ///

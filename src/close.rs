@@ -22,7 +22,7 @@ const LOCKS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for the [`LastCheckpoint`].
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a node has done while it closed. The command logs it.
+/// The outcome of closing a node. `quorate serve` logs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CloseReport {
@@ -86,8 +86,9 @@ pub(crate) async fn close(
     }
 }
 
-/// Waits for a checkpoint as long as the node has room for it, and reaches the peers that must
-/// confirm it. Each attempt gets twice the time of the last, because it asks for a later index.
+/// Waits for a checkpoint as long as the node has disk space for it, and reaches the peers that
+/// must confirm it. Each attempt gets twice the time of the last, because it asks for a later
+/// index.
 async fn checkpoint_with_quorum(
     backend: &dyn Backend,
     transport: Option<&dyn Transport>,
@@ -115,13 +116,13 @@ pub(crate) fn is_running(health: &Health) -> bool {
     !matches!(health, Health::Closed | Health::Faulted { .. })
 }
 
-/// Starts to close the backend if the caller cancels during the earlier steps.
+/// Starts closing the backend if the shutdown future is dropped before it reaches that step.
 struct CloseOnDrop<'a>(Option<&'a dyn Backend>);
 
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(backend) = self.0 {
-            // `Backend::close` continues after its future is dropped.
+            // One poll is enough: `Backend::close` continues after its future is dropped.
             let _ = backend.close().as_mut().poll(&mut Context::from_waker(Waker::noop()));
         }
     }

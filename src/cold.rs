@@ -19,7 +19,7 @@ use crate::problems::Reports;
 /// The name that the scratch file has in the data directory while it is being created.
 const FILE_NAME: &str = "cold.tmp";
 
-/// The free space that the scratch file leaves while no node runs that could tell what it needs.
+/// The disk space that the scratch file leaves free while no running node reports its own needs.
 const RESERVED_BYTES: u64 = 256 << 20;
 
 /// The node that shares out the disk, once it is open.

@@ -71,7 +71,8 @@ pub(crate) type Table<'de> = Option<Box<dyn erased_serde::Deserializer<'de> + Se
 /// # Inside your own configuration
 ///
 /// A `Config` can be a field of your struct, in TOML, JSON or any other self-describing format. It
-/// has the keys of a file. Relative paths are relative to the working directory, or to `base_dir`.
+/// has the same keys as a configuration file. Relative paths are resolved against the key
+/// `base_dir` if it is set, and against the working directory otherwise.
 ///
 /// ```
 /// #[derive(serde::Serialize, serde::Deserialize)]

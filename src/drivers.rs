@@ -155,7 +155,7 @@ impl Drivers {
     }
 }
 
-/// Returns `machine`, or else a factory of the built-in store.
+/// Returns the factory `machine`, or a factory of the built-in store if it is `None`.
 #[cfg(feature = "hosted")]
 fn or_built_in(
     machine: Option<quorate_host::MakeMachine<'_>>,

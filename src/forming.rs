@@ -105,12 +105,12 @@ impl Forming {
         Ok(Self { transport, network, settings, book })
     }
 
-    /// Returns the line `admin:` of the secret.
+    /// Returns the administrators from the `admin:` line of the secret, or an empty text.
     pub(crate) fn admin(&self) -> &str {
         self.settings.secret.admin()
     }
 
-    /// Returns the transport for a node that starts no driver, and tells its peers why.
+    /// Returns the transport for a node that starts no driver, and reports the reason to its peers.
     pub(crate) fn into_damaged(self) -> Arc<dyn Transport> {
         #[derive(Debug)]
         struct Damaged;

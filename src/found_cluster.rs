@@ -1,4 +1,4 @@
-//! Founds a cluster from a program.
+//! Creates a cluster from a program.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,5 @@
-//! Describes the problems of a node that keeps frames until the program releases them.
+//! The status problems of a `Stateless` node, which keeps all frames for its subscribers until the
+//! program releases them.
 
 use quorate_replicator::limits::KEPT_IN_MEMORY_BYTES_MAX;
 use quorate_replicator::{Durability, Metrics, Status};
@@ -6,7 +7,7 @@ use quorate_replicator::{Durability, Metrics, Status};
 /// From this size on, the program has probably forgotten to release frames.
 const FORGOTTEN_BYTES: u64 = 1 << 30;
 
-/// Fewer frames are not why a disk is full.
+/// Below this size, kept frames are not reported as the cause of a full disk.
 const NEGLIGIBLE_BYTES: u64 = 1 << 20;
 
 /// Returns the message of the problem `frames_unreleased`, if the node has it.

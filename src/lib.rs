@@ -5,7 +5,7 @@
 //!
 //! - `local`: one node, which survives crashes and power loss.
 //! - `raft`: a cluster that tolerates the loss of a minority of its nodes.
-//! - `quorum`: validators that tolerate crashes and lies of less than a third of them.
+//! - `quorum`: validators that tolerate crashes and Byzantine faults in less than a third of them.
 //!
 //! quorate is not yet used in production, and the BFT core of `quorum` is not audited. The
 //! repository has the full status in its README, and the manual under `docs/`.
@@ -19,7 +19,7 @@
 //! - [`Node::kv`], [`Node::locks`] and [`Node::event_store`] are complete services.
 //! - [`state`] replicates a Rust type of your own, and [`database`] a database of your own.
 //! - [`found_cluster`] configures several nodes and a client, which talk over QUIC.
-//! - [`Node::replicator`] is the trait [`Replicator`], which clients and fakes implement, too.
+//! - [`Node::replicator`] returns the node as a [`Replicator`], the trait of clients and fakes too.
 //!
 //! ```
 //! use quorate::kv::{PutOptions, ReadOptions};

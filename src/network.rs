@@ -75,7 +75,7 @@ impl<P: Named> TransportKind for Over<P> {
     }
 }
 
-/// Listens on IPv6, too, if all addresses of IPv4 might not reach one of `others`.
+/// Changes a `listen` address of `0.0.0.0` to `[::]` if reaching any of `others` may need IPv6.
 pub(crate) async fn fit_listen_address(listen: &mut SocketAddr, others: &BTreeSet<String>) {
     if listen.ip() == Ipv4Addr::UNSPECIFIED && quorate_transport_quic::need_ipv6(others).await {
         listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
@@ -100,15 +100,18 @@ pub(crate) fn settings(config: &Config) -> Result<NetworkConfig, ConfigError> {
     table(config, if config.transport_table() == "tcp" { "tcp" } else { "quic" })
 }
 
-/// Returns the keeper of the permit that a Raft node needs to found its cluster. A secret has its
-/// own deadline, and a validator has the permit beside its signing key.
+/// Returns the `Founder` that checks a Raft node's permit to create its cluster. The permit is a
+/// file next to the node's TLS key.
+///
+/// Returns `None` if the node needs no such file. A cluster's secret has its own deadline, and a
+/// validator keeps its permit next to its signing key.
 #[cfg(feature = "hosted")]
 pub(crate) fn founder(config: &Config) -> Option<quorate_driver_api::Founder> {
     let needs_permit = config.driver.kind == "raft"
         && matches!(&*config.transport.kind, "quic" | "tcp")
         && config.node.durability == quorate_replicator::Durability::Disk
         && !config.cluster.has_secret();
-    // The transport reports an invalid table.
+    // Ignore invalid settings here: opening the transport reports them.
     let settings = needs_permit.then(|| settings(config).ok())??;
     Some(quorate_driver_api::Founder::beside(settings.key_file))
 }
@@ -198,8 +201,8 @@ fn check_addresses(
     Err(SettingsError::NoAddress { table: table.into(), nodes: unreachable })
 }
 
-/// Returns the number by which peers tell the processes of a node apart. Peers of 0.1.5 also
-/// compare it, so it increases with each start.
+/// Returns a number that distinguishes this process from earlier processes of the same node. It is
+/// the current time, because peers of version 0.1.5 need it to increase with each start.
 pub(crate) fn incarnation() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)

@@ -52,9 +52,9 @@ use crate::tasks::Tasks;
 /// reference or an `Arc` of either coerces to one of `Node<dyn Debug + Send + Sync>`.
 ///
 /// Dropping the node without calling [`close`](Self::close) loses no accepted frames. The data
-/// directory is released some time later, for which the next `open` in this process waits. A clone
-/// of its [replicator](Self::replicator), or of a handle such as its [`Kv`], keeps a dropped node
-/// running.
+/// directory is released some time later, and the next `open` in this process waits for that. A
+/// dropped node keeps running while a clone of its [replicator](Self::replicator), or of a handle
+/// such as its [`Kv`], exists.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -73,7 +73,7 @@ use crate::tasks::Tasks;
 /// ```
 pub struct Node<S: ?Sized = Namespaces> {
     shared: Arc<Shared>,
-    /// The same value as `shared`.
+    /// `shared` as a trait object, so that `replicator()` can return a reference.
     replicator: Arc<dyn Replicator>,
     state: S,
 }
@@ -228,7 +228,7 @@ impl Node<Namespaces> {
 }
 
 impl<S: ?Sized> Node<S> {
-    /// Lets a single node activate its types, so that even its first call meets their versions and
+    /// Lets a single node activate its types, so that even its first call uses their versions and
     /// defaults. A cluster serves the old versions until all members have the new ones.
     pub(crate) async fn upgrade_types_if_alone(&self) {
         // A database needs no activation of its first version.

@@ -7,8 +7,8 @@ use quorate_shard::ShardsBuilder;
 use crate::services::offline_shards;
 use crate::{Config, Drivers, NodeError};
 
-/// Returns the differences that the builder has `given`, and those in the setting `node.consent`
-/// and in the file `CONSENT`.
+/// Returns the overrides for replay differences from all three sources: `given` by the builder, the
+/// setting `node.consent`, and the file `CONSENT`.
 ///
 /// The host reads that file, too, and reports a failure to do so.
 pub(crate) fn consents(config: &Config, given: Option<String>) -> Option<String> {

@@ -65,9 +65,9 @@ pub enum ProblemKind {
     EffectFailing,
     /// A subscription of this program has failed or lost frames, and is not yet dropped.
     SubscriptionFailed,
-    /// The log or a checkpoint is damaged, and the node has not mended that yet.
+    /// The log or a checkpoint is corrupt, and the node has not repaired it yet.
     DataDamaged,
-    /// The node has mended a damaged file within the last day.
+    /// The node has repaired a corrupt file within the last day.
     DamageMended,
     /// The node cannot store the inventory of its files, or cannot check one of them.
     ScrubFailing,

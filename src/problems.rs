@@ -38,7 +38,8 @@ pub(crate) struct Reports {
     failures: Mutex<BTreeMap<ProblemKind, String>>,
     /// The measurements of the schedule, and when it first reported.
     backups: Mutex<Option<(BackupMetrics, SystemTime)>>,
-    /// When each certificate of a port expires, and when its renewal is overdue.
+    /// For each certificate setting of a port: when the certificate expires, and when its renewal
+    /// becomes overdue.
     port_certificates: Mutex<BTreeMap<&'static str, (SystemTime, SystemTime)>>,
     pub(crate) measurements: Sources,
     /// Why a background task has stopped the node.

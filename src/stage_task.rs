@@ -68,13 +68,13 @@ pub(crate) struct StageTask {
     reports: Arc<Reports>,
     /// The role that a node with a secret asks for, unless it is a founder.
     role: Option<ClusterRole>,
-    /// Whether the node stores its default rules if it finds none.
+    /// Whether the node writes its default access rules to the cluster's policy if that has none.
     stores_rules: bool,
     home_groups: usize,
 }
 
 impl StageTask {
-    /// Starts the task. `shards` comes with whether their default rules must be stored.
+    /// Starts the task. The flag in `shards` is whether to store the default access rules.
     pub(crate) fn start(
         config: &Config,
         Stored { text, had_data }: Stored,
@@ -241,12 +241,13 @@ impl StageTask {
         self.shards.as_ref().map(Shards::stop_expecting_policy)
     }
 
-    /// Stores the default rules as the first ones, if the node must.
+    /// If `stores_rules` is set, writes the default access rules to the policy, unless the policy
+    /// already has rules.
     async fn store_rules(&self, backend: Arc<dyn Backend>) -> Result<(), Error> {
         let Some(shards) = self.shards.as_ref().filter(|_| self.stores_rules) else {
             return Ok(());
         };
-        // An added group may not be founded yet.
+        // Check only the original groups: a group that was added later may not exist yet.
         let has_rules = shards.policies().iter().take(self.home_groups).all(|it| it.is_enforced());
         let Some(rules) = shards.default_rules().filter(|_| !has_rules) else { return Ok(()) };
         let session = Session::new(Arc::new(Caller::embedded(backend, shards)))?;

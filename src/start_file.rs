@@ -56,7 +56,7 @@ pub(crate) struct WriteError {
 #[derive(Debug)]
 pub(crate) struct StartFile {
     directory: Option<PathBuf>,
-    /// Kept, so that later damage to the MANIFEST does not affect the writes.
+    /// Kept in memory, so that later corruption of the MANIFEST does not affect the writes.
     inventory: Option<Inventory>,
     name: &'static str,
     /// The stored text, if it is known.

@@ -117,7 +117,7 @@ impl Transports {
         self
     }
 
-    /// Records a transport that this program omits. `way_out` tells the user how to enable it.
+    /// Records a transport that this program omits. `way_out` explains how to enable it.
     #[must_use]
     pub fn without(mut self, name: &'static str, way_out: impl Into<String>) -> Self {
         self.absent.insert(name, way_out.into());

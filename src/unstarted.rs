@@ -1,6 +1,7 @@
 //! The services that the configuration asks for, and that the program has not started.
 //!
-//! Other crates run them, so the node can only notice that they are missing.
+//! Backups and the HTTP and etcd servers are in other crates, which the program must start. The
+//! node can only report that they are missing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Unstarted {
-    /// The key that turns each service on.
+    /// The configuration keys, such as `http.listen`, whose services have not started yet.
     keys: Mutex<Vec<&'static str>>,
     clock: Arc<dyn Clock>,
     due_at: Duration,
@@ -36,8 +37,8 @@ impl Unstarted {
         let unstarted = Arc::new(Self { keys, clock: Arc::clone(clock), due_at });
         if !unstarted.keys.lock().is_empty() {
             let unstarted = Arc::downgrade(&unstarted);
-            // A single node needs no timers in its runtime. Without the thread, the status still
-            // has the problem.
+            // Use a thread, because the runtime of a single node may have no timers. If the thread
+            // cannot start, only the log line is lost: the status still shows the problem.
             let _ = std::thread::Builder::new().name("quorate-config".into()).spawn(move || {
                 std::thread::sleep(GRACE_PERIOD);
                 if let Some(message) = unstarted.upgrade().and_then(|it| it.message()) {

@@ -35,7 +35,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const PROPOSALS_MAX: u64 = 8;
 /// The same limit for a follower. It is higher, so that a follower catches up quickly.
 const BACKLOG_MAX: u64 = 128;
-/// The entries in one message: a follower has room for several messages.
+/// The maximum number of entries in one message. A follower's backlog holds several messages.
 const APPEND_ENTRIES_MAX: u64 = BACKLOG_MAX / 4;
 
 /// The driver `primary`.
@@ -61,7 +61,7 @@ impl EngineDriver for Primary {
     ) -> Result<Box<dyn Engine>, String> {
         let Opening { node, mut members, checkpoint, log, .. } = opening;
         let hands_over = members.is_empty();
-        // The stored members take precedence, so that an edited configuration cannot make a second
+        // The stored members take precedence, so that a changed configuration cannot make a second
         // primary.
         if let Some(state) = &log.state {
             members = decode_members(state).map_err(|error| format!("stored members: {error}"))?;

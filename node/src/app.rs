@@ -313,7 +313,8 @@ fn versions(name: &str, version: Option<&str>) -> &'static str {
     .leak()
 }
 
-/// Returns whether a command line, which may be invalid, asks a stock command to run a child.
+/// Returns whether the command line asks for a built-in command that runs a child process, such as
+/// `lock run`. Those commands use other exit codes, even for an invalid command line.
 fn runs_child(matches: &ArgMatches, is_own: impl Fn(&str) -> bool) -> bool {
     match matches.subcommand().filter(|(command, _)| !is_own(command)) {
         Some(("lock" | "lease", rest)) => rest.subcommand_name() == Some("run"),

@@ -49,11 +49,12 @@ pub(crate) struct Global {
     /// Configuration file of the node; without one, the defaults apply
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CONFIG")]
     pub(crate) config: Option<PathBuf>,
-    /// Connect to a cluster instead of opening a local node: with this client configuration, or at
-    /// HOST:PORT of any node with --credential
+    /// Connect to a cluster instead of opening a local node
+    ///
+    /// Pass a client configuration file, or the HOST:PORT of any node together with --credential.
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CONNECT")]
     pub(crate) connect: Option<PathBuf>,
-    /// With --connect HOST:PORT: the directory of a client, or its configuration
+    /// With --connect HOST:PORT: the client's directory or configuration file
     #[arg(long, global = true, value_name = "PATH", env = "QUORATE_CREDENTIAL")]
     pub(crate) credential: Option<PathBuf>,
     /// Data directory of the node [default: ./quorate-data] [env: QUORATE_NODE_DATA_DIR]
@@ -79,7 +80,7 @@ pub(crate) struct Global {
     /// Log more to standard error; twice for debug output. RUST_LOG overrides this
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
-    /// The state machine of a local node. The program sets it; it is no option.
+    /// The state machine of a local node. The program sets it, not the command line.
     #[arg(skip)]
     pub(crate) machine: Machine,
 }
@@ -159,7 +160,7 @@ pub(crate) enum Command {
     /// Run commands under cluster-wide locks
     #[command(subcommand, after_help = LOCK_HELP)]
     Lock(LockCommand),
-    /// Give several locks one lifetime, so that they end together with their client
+    /// Manage leases: a lease keeps several locks alive, and releases them all when it ends
     #[command(subcommand, after_help = LEASE_HELP)]
     Lease(LeaseCommand),
     /// Run a command while this process is the elected leader, or observe the leader
@@ -171,12 +172,12 @@ pub(crate) enum Command {
     /// Check or explain the configuration without starting a node
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Let the nodes forget the frames that Stateless keeps for subscribers, up to a cursor
+    /// Delete the frames that the Stateless state machine keeps for subscribers, up to a cursor
     #[command(after_help = RELEASE_HELP)]
     Release(ReleaseArgs),
     /// Check every stored record and checkpoint, without writing; stop the node first
     Verify,
-    /// Replay a node's history with this program, and find the first frame with another outcome
+    /// Replay a node's history with this build, and find the first frame whose outcome differs
     #[command(after_help = REHEARSE_HELP)]
     Rehearse(RehearseArgs),
     /// Back up a node to a directory or S3, while it serves; list, verify and prune backups
@@ -188,10 +189,10 @@ pub(crate) enum Command {
     /// Continue from one stopped node after the loss of a quorum; this can lose accepted writes
     #[command(after_help = RECOVER_HELP)]
     Recover(RecoverArgs),
-    /// Let a halted group go on without the command or deadline that panics
+    /// Resume a halted group by skipping the command or deadline that panics
     #[command(after_help = SKIP_HELP)]
     Skip(SkipArgs),
-    /// Replace a stopped node's differing state with a snapshot from its peers
+    /// Replace a stopped node's diverged state with a snapshot from its peers
     #[command(after_help = REPAIR_HELP)]
     Repair(RepairArgs),
     /// Compare the replicated values or the database of all members
@@ -228,9 +229,9 @@ pub(crate) enum Command {
     /// Run a cluster on this machine for experiments; data and certificates stay in its directory
     #[command(after_help = DEV_HELP, args_conflicts_with_subcommands = true)]
     Dev(DevArgs),
-    /// Serve the etcd API beside a client of a cluster, with that client's rights and signing key
+    /// Serve the etcd API as a client of a cluster, with that client's rights and signing key
     EtcdGateway(EtcdGatewayArgs),
-    /// Copy a running etcd into a key space, with its revisions and leases
+    /// Copy the keys of a running etcd into a namespace, with their revisions and leases
     EtcdImport(EtcdImportArgs),
     /// Create a new cluster: a directory with configuration and TLS certificate per node and client
     #[command(after_help = INIT_CLUSTER_HELP)]
@@ -372,7 +373,7 @@ pub(crate) struct WatchArgs {
     /// Organisation and namespace
     #[arg(value_name = "ORG/NS", value_parser = shard)]
     pub(crate) shard: ShardKey,
-    /// Only keys that start with this
+    /// Only keys that start with this prefix
     #[arg(long, value_name = "P", default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
     /// Start with the changes of this revision [default: the next one]
@@ -384,7 +385,7 @@ pub(crate) struct WatchArgs {
     /// Exit after this many changes
     #[arg(long, value_name = "CHANGES")]
     pub(crate) limit: Option<u64>,
-    /// Exit once the watch is up to date; always so without --connect
+    /// Exit once the watch is up to date; this is the default without --connect
     #[arg(long)]
     pub(crate) no_follow: bool,
     /// How often to check that the watch is up to date, from 100ms to 1m
@@ -413,7 +414,7 @@ pub(crate) struct AuditArgs {
     /// data directory]
     #[arg(value_name = "DIR|FILE")]
     pub(crate) path: Option<PathBuf>,
-    /// The cluster's genesis, from a trusted source [default: that of the configured node]
+    /// The cluster's genesis file, from a trusted source [default: the configured node's genesis]
     #[arg(long, value_name = "FILE")]
     pub(crate) genesis: Option<PathBuf>,
     /// Require that the history reaches this height, and has this hash there
@@ -448,7 +449,7 @@ pub(crate) struct BenchArgs {
     /// Number of distinct keys
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// Number of namespaces over which the keys are spread, and with them over the groups
+    /// Number of namespaces to spread the keys over; use several to load several groups
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub(crate) namespaces: u64,
     /// Percentage of calls that are reads
@@ -533,7 +534,7 @@ pub(crate) enum MemberCommand {
         #[arg(long, value_name = "GROUP")]
         group: Option<u32>,
     },
-    /// Store a text with a member, which `member list` shows
+    /// Attach a text to a member; `member list` shows it
     SetData {
         /// The member
         #[arg(value_name = "n2")]
@@ -545,25 +546,25 @@ pub(crate) enum MemberCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ValidatorCommand {
-    /// Create your own keys for a node, and a card with the public ones
+    /// Create your own keys for a node, and a card file with the public keys
     Init(InitValidatorArgs),
-    /// Check the authority's answer to your card, and complete the node's directory with it
+    /// Verify and install the certificate bundle that the authority has issued for your card
     Install(InstallArgs),
-    /// Generate the key of a further client, and add it to your card
+    /// Generate the key of another client, and add it to your card
     NewClient {
-        /// Its name; to replace a key, first move its directory away
+        /// The client's name; to replace a client's key, first move its directory away
         name: String,
-        /// Your card, in the directory that `validator init` has made
+        /// Your card, in the directory that `validator init` created
         #[arg(long, value_name = "FILE")]
         card: PathBuf,
     },
-    /// Create the change that adds the configured node, as a new validator or a returning one
+    /// Create the change file that adds the configured node as a new or returning validator
     Join {
         /// The change file to create
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Create the configured node's next key in its next_key_file, and the change that activates it
+    /// Create the node's next signing key in next_key_file, and a change file that activates it
     NewKey {
         /// Signature scheme; all validators must switch together [default: the current scheme]
         #[arg(long)]
@@ -631,8 +632,9 @@ pub(crate) struct ImportArgs {
     /// The line of a table's header; the lines above it are skipped [default: detected]
     #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) header_line: Option<u64>,
-    /// The columns of a table without a header, or with --header-line in place of its names; an
-    /// empty name skips its column
+    /// Column names for a table without a header
+    ///
+    /// With --header-line, these names replace those in the header. An empty name skips its column.
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     pub(crate) columns: Option<Vec<String>>,
     /// Put each object or row into this namespace
@@ -644,10 +646,10 @@ pub(crate) struct ImportArgs {
     /// With --into: the field or column that holds the value [default: the whole record, as JSON]
     #[arg(long, value_name = "FIELD", requires = "into")]
     pub(crate) value: Option<String>,
-    /// Propose at most this many frames a second
+    /// Propose at most this many frames (records) per second
     #[arg(long, value_name = "FRAMES", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) rate: Option<u64>,
-    /// Replace the progress bar with one line on standard error per this many answered frames
+    /// Print a line to standard error after every FRAMES answered frames, instead of a progress bar
     #[arg(long, value_name = "FRAMES", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) report_every: Option<u64>,
     /// Directory for the import's progress [default: imports in the data directory;
@@ -686,7 +688,7 @@ pub(crate) enum ImportFormat {
 
 #[derive(Debug, Args)]
 pub(crate) struct RehearseArgs {
-    /// Begin at the checkpoint in this earlier copy of a data directory, if the log was trimmed
+    /// Start from the checkpoint in this earlier copy of the data directory, if the log was trimmed
     #[arg(long, value_name = "DIR")]
     pub(crate) since: Option<PathBuf>,
 }
@@ -722,16 +724,19 @@ pub(crate) struct ExportArgs {
     /// Write to this file instead of standard output; the file appears once it is complete
     #[arg(long, value_name = "FILE", value_parser = crate::stored_data::new_directory::parser())]
     pub(crate) out: Option<PathBuf>,
-    /// Accept that the export lacks events, etcd keys, typed values and times to live; otherwise
-    /// they cause exit code 1
+    /// Exit with 0 even if the export omits data
+    ///
+    /// An export cannot hold events, etcd keys, values of replicated types or times to live.
+    /// Without this flag, omitting any of them causes exit code 1.
     #[arg(long)]
     pub(crate) keys_only: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
-    /// Print the exact value of a key (plus a newline on a terminal), and its revision to standard
-    /// error
+    /// Print the value of a key, and its revision to standard error
+    ///
+    /// The value is printed exactly as stored. On a terminal, a newline follows it.
     Get {
         /// Organisation and namespace
         #[arg(value_name = "ORG/NS", value_parser = shard)]
@@ -777,7 +782,7 @@ pub(crate) enum KvCommand {
         /// Only if the key has this revision, as printed by `kv get` and `kv list`
         #[arg(long, value_name = "N")]
         if_revision: Option<u64>,
-        /// Delete all keys that start with this, 10,000 in each write; '' matches every key
+        /// Delete all keys with this prefix, 10,000 per write; '' matches every key
         #[arg(long, value_name = "P", conflicts_with_all = ["key", "if_revision"])]
         prefix: Option<String>,
     },
@@ -808,9 +813,9 @@ pub(crate) enum KvCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TypeCommand {
-    /// Print each type of each group: its active version, its values, and the members it waits for
+    /// List the types of each group, with their active version, values and awaited members
     List,
-    /// Delete the value of a type in a namespace, which then has the default again
+    /// Delete the value of a type in a namespace, which resets it to the type's default
     Remove {
         /// The name of the type
         name: String,
@@ -818,16 +823,16 @@ pub(crate) enum TypeCommand {
         #[arg(value_parser = shard)]
         namespace: ShardKey,
     },
-    /// Activate the version and commands of the answering node, without waiting for the members
+    /// Activate the answering node's version of a type, without waiting for the other members
     ///
-    /// A member whose program lacks them stops until it is upgraded.
+    /// A member whose program lacks this version or its commands stops until it is upgraded.
     Activate {
         /// The name of the type
         name: String,
     },
-    /// Let the effects of a restored or recovered cluster run
+    /// Resume running effects after a restore or a recovery
     ///
-    /// Those that the original has run since the backup run again, with the same ids.
+    /// Effects that the original cluster has run since the backup run again, with the same ids.
     ReleaseEffects,
     /// Print the waiting effects of a value, oldest first: the id, the size and the content
     Effects {

@@ -30,8 +30,9 @@ use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::{output, stderr};
 use crate::{events, program};
 
-/// How long a command of the application has after SIGTERM as the first process of a container. It
-/// may have a handler of its own, and Docker kills after ten seconds.
+/// How long an application's own command may keep running after SIGTERM, when it is PID 1 of a
+/// container. The delay lets the command's signal handler finish, if it has one. Docker kills the
+/// process after ten seconds.
 const OWN_COMMAND_GRACE: Duration = Duration::from_secs(8);
 
 /// Raises the open file limit to its maximum. Each group keeps a checkpoint open, and the default
@@ -49,7 +50,8 @@ pub(crate) fn in_process(
     stock: Option<&Command>,
     run: impl FnOnce() -> Result<Exit, Failure>,
 ) -> Exit {
-    // The command of `lock run` would inherit the limit, which breaks users of `select`.
+    // A child process, as of `lock run`, would inherit the raised file limit. That breaks programs
+    // which use `select`.
     let runs_command =
         matches!(stock, Some(Command::Lock(_) | Command::Lease(_) | Command::Elect(_)));
     if !runs_command {

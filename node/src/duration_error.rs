@@ -1,8 +1,8 @@
-//! Why a time on the command line is refused.
+//! Errors for durations on the command line.
 
 use quorate::watch::WatchOptions;
 
-/// Why a text is not a valid time for its option.
+/// Why the value of a duration option is invalid.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum DurationError {
     #[error(transparent)]

@@ -20,7 +20,7 @@ pub(crate) enum Exit {
     Problems,
     /// The command line, the configuration or an input file is wrong; nothing was done.
     Usage,
-    /// The data directory cannot be used: damaged, foreign, locked, not writable.
+    /// The data directory cannot be used: corrupt, foreign, locked, not writable.
     Data,
     /// The node refused or stopped: overloaded, out of disk space, no decision in time.
     Service,
@@ -28,7 +28,7 @@ pub(crate) enum Exit {
     Denied,
     /// A lock, lease or leadership was not acquired, or was lost.
     NotHeld,
-    /// The child of the command has ended with this code, or could not start.
+    /// The child process, as of `lock run`, has exited with this code or could not start.
     Child(u8),
 }
 
@@ -48,7 +48,10 @@ Environment variables override the configuration file: QUORATE_NODE_DATA_DIR set
 data_dir. Driver and transport tables, such as [driver.raft], can be set only in the file.";
 
 impl Exit {
-    /// A command that `runs_child` leaves the low codes to its child, as `timeout` does.
+    /// Returns the process exit code.
+    ///
+    /// With `runs_child`, as for `lock run`, quorate's own failures use 124 and 125, as `timeout`
+    /// does. A script can then distinguish them from the exit codes of the child process.
     pub(crate) fn code(self, runs_child: bool) -> ExitCode {
         ExitCode::from(match self {
             Self::Done => 0,

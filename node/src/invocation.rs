@@ -1,4 +1,4 @@
-//! What a command of an application works with.
+//! The context in which an application's own command runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,8 +55,8 @@ impl<S> Invocation<S> {
         self.target.replicator()
     }
 
-    /// Returns the layer below the [replicator](Self::replicator), for a command that numbers its
-    /// own frames.
+    /// Returns the backend: the layer below the [replicator](Self::replicator), for a command that
+    /// assigns the ids of its frames itself.
     pub fn backend(&self) -> Arc<dyn Backend> {
         self.target.backend()
     }

@@ -25,8 +25,9 @@ impl Machine {
         machine.own_disk().is_some() || machine.access_rules().is_some()
     }
 
-    /// Returns the machine for data that the machine `name` has stored. Any program with the
-    /// built-in store also reads the data of `Stateless`.
+    /// Returns the state machine with which to read data that the machine `name` has written. That
+    /// is the program's own machine, except that a program with the built-in store can also read
+    /// the data of `Stateless`.
     pub(crate) fn for_data_of(&self, name: &str) -> Self {
         match self {
             Self::Shards(_) if name == Stateless.name() => {
@@ -36,7 +37,8 @@ impl Machine {
         }
     }
 
-    /// Returns the machine for the data directory of `config`. Opening it reports its problems.
+    /// Returns the state machine for the data directory of `config`. Errors are ignored here,
+    /// because opening the directory reports them.
     pub(crate) fn for_directory(&self, config: &Config) -> Self {
         match builtin::data_dir_info(&config.node.data_dir) {
             Ok(Some(info)) if config.node.durability == Durability::Disk => {

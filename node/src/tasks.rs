@@ -7,14 +7,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::nodes::open::Opened;
 
-/// Starts a task on a node. The task must end soon after its [`Stop`].
+/// Starts a task on a node. The task must end soon after its [`Stop`] future completes.
 pub(crate) type Task =
     Box<dyn FnOnce(&Opened, Stop) -> Pin<Box<dyn Future<Output = Result<(), TaskError>> + Send>>>;
 
 /// Completes when the node begins to shut down.
 pub(crate) type Stop = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Why a task has ended the service.
+/// The failure of a task, which ends `serve`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TaskError {
     /// The application's error need not be `Send`, so only its message leaves the task.

@@ -40,7 +40,8 @@ impl Default for BackupConfig {
 impl BackupConfig {
     /// Resolves a relative path against the directory of the configuration file.
     pub(super) fn resolve(&mut self, directory: &Path) {
-        // The directory would hide an unusual path from the schedule, which refuses it.
+        // Leave a malformed path, such as `~/backups`, as it is. With the directory in front, it
+        // would look valid, and the backup schedule would not refuse it.
         if self.url.is_empty() || self.url.contains("://") || self.unusual_path().is_some() {
             return;
         }

@@ -17,7 +17,7 @@ use super::{Config, ConfigError, Origin, Sections, leaves, table, variables};
 /// Maximum size of a configuration file, to avoid reading a large data file passed by mistake.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The key that replaces the directory of the file as the base of its relative paths.
+/// The key that sets the base directory for relative paths. The default is the file's directory.
 pub(super) const BASE_DIR: &str = "base_dir";
 
 /// Builds a configuration from a file, the environment and individual settings.
@@ -27,7 +27,7 @@ pub(super) const BASE_DIR: &str = "base_dir";
 #[derive(Clone, Debug, Default)]
 pub struct ConfigBuilder {
     source: Option<SourceText>,
-    /// The file that the environment names. `source` takes precedence.
+    /// The file that `QUORATE_CONFIG` names. It is read only if `source` is `None`.
     default_file: Option<PathBuf>,
     settings: Vec<Setting>,
     secret: Option<SecretText>,
@@ -262,13 +262,14 @@ impl Setting {
     }
 }
 
-/// Reads a list in TOML, or its entries between commas.
+/// Parses a list, written either as a TOML array or as comma-separated entries.
 fn list(text: &str, has_numbers: bool) -> Option<Value> {
     let table = format!("list = {text}").parse::<toml::Table>().ok();
     if let Some(list @ Value::Array(_)) = table.and_then(|mut it| it.remove("list")) {
         return Some(list);
     }
-    // Only an IPv6 address begins with a bracket. Anything else is a broken list in TOML.
+    // A comma-separated list starts with a bracket only for an IPv6 address. Any other bracket, or
+    // a quote, indicates a malformed TOML array.
     let bracketed = text.trim().strip_prefix('[').map(|rest| rest.split(']').next());
     if text.contains('"') || bracketed.flatten().is_some_and(|it| it.parse::<Ipv6Addr>().is_err()) {
         return None;

@@ -116,7 +116,8 @@ impl Config {
         problem.map_or(Ok(()), |(key, problem)| Err(self.problem_with(key, problem)))
     }
 
-    /// Checks the form of `node.data_dir`, unless its unusual part already exists in `base`.
+    /// Refuses a `node.data_dir` that looks like a mistake, such as an unexpanded `~`. The path is
+    /// accepted if the suspicious directory already exists, relative to `base`.
     pub(super) fn check_data_dir(&self, base: &Path) -> Result<(), ConfigError> {
         let path = &self.node.data_dir;
         let Err(unusual) = new_path::check(path) else { return Ok(()) };

@@ -38,10 +38,11 @@ pub struct ClusterConfig {
     /// Whether this node, when it joins as a voter, waits to replace an unresponsive voter instead
     /// of increasing the number of voters.
     pub replace_silent: bool,
-    /// The principals that have all rights until the first access rule, separated by commas. The
-    /// others may only monitor. `*` stands for all principals.
+    /// The principals that have all rights until the first access rule is added, separated by
+    /// commas. Other principals may only monitor. `*` stands for all principals.
     ///
-    /// This needs no secret. If it is empty, the line `admin:` of the secret applies, or else `*`.
+    /// This setting also works without a secret. If it is empty, the `admin:` line of the secret
+    /// applies. If there is no such line either, all principals have all rights.
     pub admin: String,
     #[serde(skip)]
     pub(crate) secret: Option<SecretText>,

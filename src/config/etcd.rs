@@ -84,7 +84,7 @@ impl EtcdConfig {
     ///
     /// # Errors
     ///
-    /// The setting does not yield a valid name.
+    /// The setting does not produce a valid name.
     pub fn namespace_of(&self, principal: &str) -> Result<ShardKey, NameError> {
         ShardKey::parse(&self.namespace.replace(PRINCIPAL, principal))
     }

@@ -1,4 +1,4 @@
-//! Finds the variable that an unknown one was meant to be.
+//! Suggests the intended environment variable for a misspelt one.
 
 use super::sections::PLUGGED;
 
@@ -28,11 +28,12 @@ pub(super) fn hint(variable: &str, known: &[String]) -> Option<String> {
 
 /// Returns the number of wrong characters, if `name` is a misspelling of `known`.
 fn typos(name: &str, known: &str) -> Option<usize> {
-    /// A misspelt name has at most one wrong character in this many.
+    /// A name counts as a misspelling if it has at most one typo per this many characters.
     const CHARACTERS_PER_TYPO: usize = 5;
 
     let (section, field) = known.split_once('_')?;
-    // Scripts may have their own variables with names as common as `QUORATE_LISTEN`.
+    // A name without its section is usually a mistake. Not so for these sections: their keys are
+    // common words, and a script may have its own `QUORATE_LISTEN`.
     let may_omit_section = !["backup", "cluster", "cold", "etcd", "http"].contains(&section);
     let typos = |known: &str| {
         Some(strsim::levenshtein(name, known)).filter(|it| *it <= known.len() / CHARACTERS_PER_TYPO)

@@ -39,7 +39,7 @@ impl<'de> Located<'de> {
         Self { table, location: ErrorLocation(Arc::new(Mutex::new(head))) }
     }
 
-    /// Returns a handle that yields the location after an error.
+    /// Returns a handle that provides the location after an error.
     pub(crate) fn location(&self) -> ErrorLocation {
         self.location.clone()
     }

@@ -36,7 +36,8 @@ impl<'de> Deserialize<'de> for Config {
     }
 }
 
-/// Leaves the ranges to the opening of the node, because the program may still add a secret.
+/// Builds a `Config` from a nested table. The ranges of the values are checked only when the node
+/// opens, because the program may still add a secret.
 fn read(table: &Table) -> Result<Config, ConfigError> {
     let (name, text) = ("nested configuration".into(), dotted(table).join("\n").into());
     let mut config = builder::read(SourceText { name, text, directory: None })?;
@@ -56,7 +57,7 @@ fn dotted(table: &Table) -> Vec<String> {
     lines.collect()
 }
 
-/// Returns the keys that were set or changed, with paths that mean the same in any directory.
+/// Returns the table to serialise: the keys that were set or changed, with absolute paths.
 fn written(config: &Config) -> Result<Table, Unwritable> {
     if config.cluster.secret.is_some() {
         return Err(Unwritable::Secret);
@@ -66,7 +67,7 @@ fn written(config: &Config) -> Result<Table, Unwritable> {
     let (own, defaults) = (leaves(config), leaves(&Config::default()));
     let is_set = |key: &str| config.origin(key) != Origin::Default || own[key] != defaults[key];
     let (mut resolved, working) = (config.clone(), std::env::current_dir()?);
-    // This fails before the join can hide a path that is not UTF-8.
+    // Fail now on a path that is not UTF-8. Resolving the paths could hide that error.
     table(config)?;
     resolved.resolve(&working);
     if is_set("node.data_dir") && !config.node.data_dir.as_os_str().is_empty() {
@@ -85,7 +86,8 @@ fn written(config: &Config) -> Result<Table, Unwritable> {
         root[section].as_table_mut().expect("each section is a table").extend(tables);
     }
     root.retain(|_, keys| keys.as_table().is_none_or(|keys| !keys.is_empty()));
-    // Only a driver or transport knows which of its keys are paths, and their defaults.
+    // Paths in driver and transport tables cannot be made absolute here, because only the driver or
+    // transport knows which keys are paths. Write their base directory instead.
     if let Some(base) = config.directory().or_else(|| has_tables.then_some(Path::new(""))) {
         let base: PathBuf = working.join(base).components().collect();
         root.insert(BASE_DIR.into(), Value::try_from(base)?);
@@ -93,7 +95,7 @@ fn written(config: &Config) -> Result<Table, Unwritable> {
     Ok(root)
 }
 
-/// Returns the tables `[section.NAME]` by name.
+/// Returns the driver or transport tables of `section`, such as `[driver.raft]`, by name.
 fn plugged(config: &Config, section: &str) -> Table {
     let of_file = |source: &SourceText| source.text.parse::<Table>().ok()?.remove(section);
     let mut tables = match config.source.as_ref().and_then(of_file) {
@@ -109,7 +111,10 @@ fn plugged(config: &Config, section: &str) -> Table {
     tables
 }
 
-/// `set_driver` sets every key, and a validator generates no key file that a table names.
+/// Removes the keys with default values from the table `driver.quorum`.
+///
+/// `set_driver` writes every key, including the default name of the key file. A validator generates
+/// its key file only if the table does not name one.
 #[cfg_attr(not(feature = "quorum"), expect(unused, reason = "no other driver tells them apart"))]
 fn without_defaults(key: &str, mut table: Table) -> Table {
     #[cfg(feature = "quorum")]

@@ -52,11 +52,12 @@ pub struct NodeConfig {
     /// Whether to create a missing or empty data directory. Set it to `false` after the first
     /// start, so that a node whose disk is not mounted refuses to start.
     pub create_if_missing: bool,
-    /// The overrides that a failed start of a changed program has named, between commas. The node
-    /// then starts, and may lose data. The file `CONSENT` in the data directory does the same.
+    /// Overrides that let the node start after a code change, separated by commas. The error of the
+    /// failed start names the text to put here. The node may then lose data. The file `CONSENT` in
+    /// the data directory has the same effect.
     pub consent: String,
-    /// Whether a node with damage that it cannot mend sets its data aside and joins again, once
-    /// each group has a quorum without it.
+    /// Whether a node with corruption that it cannot repair sets its data aside and joins again,
+    /// once each group has a quorum without it.
     ///
     /// It needs the cluster's secret or driver `quorum`, and `create_if_missing`.
     pub rejoin_if_damaged: bool,

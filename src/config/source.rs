@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 use super::error::ConfigError;
 use super::origin::{Explained, Origin};
 
-/// Settings that limited the rate of snapshots, too.
+/// Settings that no longer exist. Their error points to `snapshot.bytes_per_second`.
 const REMOVED_RATES: [&str; 2] =
     ["transport.quic.limits.bulk_bytes_per_second", "transport.tcp.limits.bulk_bytes_per_second"];
 

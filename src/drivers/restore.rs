@@ -13,8 +13,10 @@ impl Drivers {
     /// and positions start a new epoch. The call blocks until the restore is done.
     ///
     /// `machine` creates an empty state machine for a group. `None` stands for the built-in store
-    /// with the standard services. `other_outcomes` accepts the difference that an earlier error
-    /// has named.
+    /// with the standard services.
+    ///
+    /// If this build replays stored commands with different outcomes, the restore fails and names
+    /// the difference. Pass that text as `other_outcomes` to restore anyway.
     ///
     /// # Errors
     ///

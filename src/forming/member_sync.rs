@@ -37,7 +37,7 @@ const SPLIT_ENDS_AFTER: Duration = Duration::from_secs(5);
 /// The rounds in which a node may miss itself at its address before it takes another one.
 const MISSES_MAX: u32 = 2;
 
-/// The rounds in which a node tries to tell its address to a member that takes no introduction.
+/// For how many rounds a node keeps sending its address to a member that has not confirmed it.
 const REPEATS_MAX: u32 = 10;
 
 #[derive(Debug)]
@@ -71,7 +71,7 @@ struct Pacing {
     last: Instant,
     /// The rounds since the node last found itself at its address.
     misses: u32,
-    /// The rounds that are left to tell all members of that address.
+    /// The remaining rounds in which to send that address to members that have not confirmed it.
     repeats: u32,
 }
 
@@ -81,7 +81,8 @@ struct Observed {
     /// Whether the node has yet to join an added group, which `groups` then lacks.
     lacks_group: bool,
     connected: BTreeSet<NodeId>,
-    /// Whether another process may be running as this node, and must keep the node's address.
+    /// Whether another process may be running under this node's id. If so, this process does not
+    /// announce its address, which would replace that of the other process.
     may_be_copy: bool,
 }
 
@@ -165,7 +166,8 @@ impl MemberSync {
             let failure = addresses.write(text).await.err().map(|error| error.to_string());
             troubles.set(ProblemKind::JoinFailing, note.or(failure).or(trouble));
             troubles.reports.set(ProblemKind::ClusterSplit, self.split());
-            // The leader cannot add a node before it has heard its address.
+            // The leader needs a node's address to add it. If this node has just learned its own
+            // address, announce it at once.
             let has_first_address =
                 own.address().is_none() && self.introduction(&observed).address().is_some();
             if !has_first_address {

@@ -1,4 +1,4 @@
-//! What the configuration and the secret tell a node that forms a cluster.
+//! The settings of a node that forms a cluster, from its configuration and the cluster's secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -30,7 +30,7 @@ const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The answer or the error of each address that a node has dialled.
 pub(super) type Answers = BTreeMap<String, Result<Introduction, AnswerError>>;
 
-/// Why an address has given no introduction.
+/// Why the node at an address has not answered with a valid introduction.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AnswerError {
     #[error(transparent)]
@@ -92,7 +92,7 @@ impl Settings {
         Ok(Self { cluster, secret, network, hosts, own, kind })
     }
 
-    /// Returns the addresses that may turn out to be this node's, as far as the settings tell.
+    /// Returns the addresses in the settings that may turn out to be this node's.
     pub(crate) fn possible_addresses(&self) -> impl Iterator<Item = &String> {
         let advertised = [&self.cluster.advertise].into_iter().filter(|it| !it.is_empty());
         advertised.chain(self.secret.founders()).chain(self.network.peers.values())

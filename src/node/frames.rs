@@ -12,13 +12,13 @@ use quorate_replicator::{
 use super::Node;
 
 impl<S: ?Sized> Node<S> {
-    /// Returns the replicator, which has the same contract as that of a client. A clone keeps the
+    /// Returns the node as a `Replicator`, the trait that clients implement too. A clone keeps the
     /// node running.
     pub fn replicator(&self) -> &Arc<dyn Replicator> {
         &self.replicator
     }
 
-    /// Returns a payload to [`propose`](Self::propose). This is [`Proposal::new`].
+    /// Wraps a payload in a proposal for [`propose`](Self::propose), like [`Proposal::new`].
     ///
     /// The built-in store takes the payloads of [`Op::encode`](crate::kv::Op::encode). For any
     /// other bytes, open the node with [`Stateless`](crate::Stateless).
@@ -77,9 +77,9 @@ impl<S: ?Sized> Node<S> {
     /// Proposes any number of payloads in order, and calls `report` with the index and the outcome
     /// of each.
     ///
-    /// The frames share flushes, and each is applied at most once, also through a failover. The
-    /// call gives up when no frame is decided for `within`. [`Session::propose_all`] has the
-    /// details, and also serves clients.
+    /// The frames share flushes, and each is applied at most once, even across a failover. The call
+    /// times out when no frame is decided for `within`. [`Session::propose_all`] has the details,
+    /// and also serves clients.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -97,8 +97,8 @@ impl<S: ?Sized> Node<S> {
     /// # Errors
     ///
     /// The first frame that is not accepted, for example by a full store, ends the call with its
-    /// error. All frames before it are accepted, and **some later ones may be**. A payload without
-    /// a report is never applied.
+    /// error. All frames before it are accepted, and **some later ones may be**. A payload whose
+    /// outcome was not reported to the callback is never applied.
     ///
     /// # Cancel safety
     ///
@@ -160,8 +160,11 @@ impl<S: ?Sized> Node<S> {
         self.replicator.subscribe_fn(scope, from, handler).await
     }
 
-    /// Lets all nodes forget the frames up to `cursor`, which [`Stateless`](crate::Stateless) keeps
-    /// until then. First save a copy of the handler's store at that cursor.
+    /// Lets all nodes delete the frames up to `cursor`.
+    ///
+    /// [`Stateless`](crate::Stateless) keeps all frames for subscribers until they are released.
+    /// First save a copy of your subscriber's data at that cursor, because a new subscriber can no
+    /// longer replay the released frames.
     ///
     /// # Errors
     ///

@@ -56,8 +56,9 @@ impl<S: ?Sized> Node<S> {
     /// The node refuses clients before this call, and again once it is closed or dropped. A node
     /// without a transport has no such address, and the call does nothing.
     ///
-    /// A node with a database or a low-level state machine refuses the requests of keys, locks and
-    /// events. The latter has no access rules, so it serves the clients in `cluster.admin`.
+    /// A node with a database or a low-level state machine refuses requests for keys, locks and
+    /// events. A low-level state machine has no access rules, so its node serves the clients in
+    /// `cluster.admin`.
     ///
     /// # Errors
     ///
@@ -137,9 +138,9 @@ impl<S: ?Sized> Node<S> {
     ///
     /// The node first closes its locks, and transfers the groups that it leads to other voters,
     /// within two seconds. With types, or alone with a database, it then waits up to a minute for a
-    /// [checkpoint](Self::checkpoint). A member gives that up sooner if it reaches no quorum, or
-    /// its disk is full. At last the node waits for a running call of the state machine, and for a
-    /// second for the checkpoints that are in progress or cheap.
+    /// [checkpoint](Self::checkpoint). A member stops waiting sooner if it reaches no quorum, or
+    /// its disk is full. Finally, the node waits for a running call of the state machine, and up to
+    /// a second for checkpoints that are in progress or cheap.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

@@ -87,9 +87,9 @@ impl<S: ?Sized> Node<S> {
     /// Records that the program runs the service of `key`: `backup.url`, `etcd.listen` or
     /// `http.listen`.
     ///
-    /// Five seconds after opening, a key that is set without its service becomes the problem
-    /// `service_not_running`. The crates of quorate call this. Call it yourself only if your own
-    /// code acts on the key.
+    /// If one of these keys is set, and its service has not been reported five seconds after
+    /// opening, the status shows the problem `service_not_running`. quorate's own backup, etcd and
+    /// HTTP crates call this method. Call it yourself only if your own code provides the service.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -103,8 +103,9 @@ impl<S: ?Sized> Node<S> {
         self.shared.problems.unstarted.remove(key);
     }
 
-    /// Watches the expiry of a certificate that a port has loaded, in place of the earlier one of
-    /// that `key`, such as `http.certificate_file`. The status and the metrics then have it.
+    /// Records the certificate that a port has loaded, so that the status and the metrics show its
+    /// expiry. `key` is its setting, such as `http.certificate_file`. A later call with the same
+    /// key replaces the certificate.
     #[cfg(feature = "quic")]
     pub fn report_certificate(&self, key: &'static str, info: &crate::tls::CertificateInfo) {
         let times = (info.not_after, info.warning());
@@ -113,7 +114,8 @@ impl<S: ?Sized> Node<S> {
 
     /// Records the outcome of a background task: why it failed, or `None` if it succeeded.
     ///
-    /// The [status](Self::status) has the failure as a problem until the next report of this kind.
+    /// The [status](Self::status) shows the failure as a problem until the next call with this
+    /// `kind`.
     pub fn report_problem(&self, kind: ProblemKind, message: Option<String>) {
         self.shared.problems.reports.set(kind, message);
     }

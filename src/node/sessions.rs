@@ -34,8 +34,8 @@ impl<S: ?Sized> Node<S> {
         Session::new(Arc::clone(&self.shared.backend))
     }
 
-    /// Returns the layer below the [replicator](Self::replicator), for a caller that numbers its
-    /// own frames.
+    /// Returns the backend: the layer below the [replicator](Self::replicator), for a caller that
+    /// assigns the ids of its frames itself.
     ///
     /// ```
     /// use std::time::Duration;

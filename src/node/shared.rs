@@ -28,16 +28,17 @@ pub(super) struct Shared {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) transport: Option<Arc<dyn Transport>>,
     pub(super) clock: Arc<dyn Clock>,
-    /// Numbers the proposals.
+    /// The session that assigns frame ids to the node's proposals.
     pub(super) session: Session,
     /// The locks to close with the node; `None` with a custom state machine.
     pub(super) locks: Option<Locks>,
     pub(super) cooler: Option<Cooler>,
-    /// `None` without replicated types or a database.
+    /// Activates new versions of replicated types. `None` without such types or a database.
     pub(super) activator: Option<Activator>,
     /// `None` unless the state machine has a database.
     pub(super) database: Option<Arc<quorate_services::state::Link>>,
-    /// The client of the store that a custom machine wraps, or that guards its database.
+    /// A client of the built-in store inside a custom machine or next to a database. That store
+    /// holds the access rules and type versions.
     pub(super) guards: Option<Kv>,
     pub(super) problems: Arc<Problems>,
     pub(super) revocations: Arc<Revocations>,
@@ -47,7 +48,7 @@ pub(super) struct Shared {
     pub(super) opened_at: std::time::SystemTime,
     #[cfg(feature = "quic")]
     pub(super) life: Arc<crate::stage_task::StageTask>,
-    /// `None` unless the node has a cluster's secret.
+    /// Renews the node's TLS certificate. `None` unless the node has a cluster's secret.
     #[cfg(all(feature = "raft", feature = "quic"))]
     pub(super) renewer: Option<Arc<crate::forming::Renewer>>,
     #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]

@@ -50,7 +50,7 @@ pub struct Cluster {
     pub founding: Option<Founding>,
     /// Whether the nodes share a secret, so that they may change and move by themselves.
     pub has_secret: bool,
-    /// How long the permits of a new cluster are valid.
+    /// How long the first nodes are permitted to create the cluster.
     pub found_within: Duration,
     /// The value of `cluster.admin`. If it is empty, the nodes get no such setting.
     pub admin: String,
@@ -255,7 +255,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the setting for the administrators, if there are any.
+    /// Returns the TOML line that sets `admin`, or an empty text if there are no administrators.
     pub(crate) fn admin_line(&self) -> String {
         match &*self.admin {
             "" => String::new(),

@@ -107,8 +107,10 @@ impl Cluster {
         }
     }
 
-    /// Returns the configuration of a client. It confirms answers if validators may lie, unless
-    /// it is the operator of its only node.
+    /// Returns the configuration file of a client.
+    ///
+    /// Under the Byzantine fault model, the client confirms answers with several validators. An
+    /// operator's client does not, because it connects only to its own node.
     pub fn client_toml(&self, name: &str, is_operator: bool) -> String {
         let may_lie = |it: &Founding| it.genesis.fault_model() == FaultModel::Byzantine;
         let confirms = !is_operator && self.founding.as_ref().is_some_and(may_lie);

@@ -78,8 +78,8 @@ impl Cluster {
         sync_directory(directory)
     }
 
-    /// Writes the permit into the `directory` of a node, if it needs one to found this new cluster.
-    /// The node forgets any earlier founding.
+    /// Writes the permit that lets `node` create this new cluster into its `directory`, if the node
+    /// needs one. Also deletes the node's record of having created a cluster before.
     ///
     /// # Errors
     ///

@@ -166,7 +166,8 @@ impl ClusterBuilder {
     ///
     /// # Errors
     ///
-    /// As `start`, or the builder has types or shards, which only the built-in store can use.
+    /// Fails as `start` does. Also fails if the builder has types or shards, which only the
+    /// built-in store can use.
     ///
     /// # Panics
     ///

@@ -21,7 +21,7 @@ pub(crate) enum EventsCommand {
     List(EventsListArgs),
     /// Close finished streams, and move closed streams out of the cluster
     Archive(EventsArchiveArgs),
-    /// Delete a stream for good, and print the number of its last event
+    /// Delete a stream permanently, and print the number of its last event
     Delete(EventsDeleteArgs),
     /// Print consumer groups: name, number of members and position, with tabs between them
     Groups(EventsGroupsArgs),
@@ -95,8 +95,9 @@ pub(crate) struct EventsFollowArgs {
     /// Only the events of streams with this label
     #[arg(long, value_name = "NAME=VALUE", value_parser = label)]
     pub(crate) label: Option<(String, String)>,
-    /// Share the streams with the other members of this consumer group, which stores its position
-    /// in the cluster. --after and --new apply only to a new group
+    /// Join this consumer group, whose members share the streams
+    ///
+    /// The group stores its position in the cluster. --after and --new apply only to a new group.
     #[arg(long)]
     pub(crate) group: Option<String>,
     /// The time after which the group's other members take over if this one stops
@@ -124,7 +125,7 @@ pub(crate) struct EventsListArgs {
     /// Only streams whose name starts with this prefix
     #[arg(long, group = "filter")]
     pub(crate) prefix: Option<String>,
-    /// Only streams with this status; the one that has had it longest comes first
+    /// Only streams with this status, in the order in which they got it
     #[arg(long, group = "filter")]
     pub(crate) status: Option<String>,
     /// Only streams with this label

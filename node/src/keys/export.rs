@@ -1,6 +1,6 @@
 //! `quorate export`: the live keys as lines that `import` reads, in byte order.
 //!
-//! Each namespace is read at one revision. Namespaces share no revision.
+//! Each namespace is read at a single revision. The export is not consistent across namespaces.
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -23,7 +23,8 @@ use crate::terminal::output_file::{Access, OutputFile};
 use crate::terminal::progress;
 use crate::terminal::stderr::eprint_line;
 
-/// The extensions whose data is in the export, or is no content that a user would miss in it.
+/// The extensions that cause no warning about omitted data. Their data is either in the export, or
+/// is not content that a user expects there.
 const NOT_MISSED: [&str; 3] = ["kv", "locks", "rules"];
 
 pub(crate) async fn run(
@@ -57,7 +58,7 @@ async fn to_file(
     };
     let exported = signals.interrupt(to(kv, arguments, options, &mut output.file())).await;
     let exit = exported.map_err(Stop::Signalled)??;
-    // The file may have changed by now.
+    // The export has run, so a failure here is not a usage error: the file may have changed.
     output.commit().map_err(|error| Failure { exit: Exit::Service, ..named(error) })?;
     Ok(exit)
 }
@@ -122,8 +123,9 @@ impl Export<'_> {
         }
     }
 
-    /// Writes a page and the rest of its last namespace. Returns the scan of the rest of its
-    /// organisation, if there is any.
+    /// Writes a page of an organisation's keys. If the page ends inside a namespace, also writes
+    /// the rest of that namespace, at the same revision. Returns the scan for the organisation's
+    /// next page, if there is one.
     async fn write_page(&mut self, page: OrgPage) -> Result<Option<Scan>, Failure> {
         page.parts.iter().try_for_each(|part| self.write(&part.shard, &part.entries))?;
         let Some(mut next) = page.next else { return Ok(None) };
@@ -152,9 +154,11 @@ impl Export<'_> {
         }
     }
 
-    /// Reports that listings may have hidden namespaces from this client.
+    /// Warns if the client may not read all namespaces. Listings silently omit those that it may
+    /// not read, so the export could be incomplete.
     async fn report_hidden(&mut self) -> Result<(), Failure> {
-        // Only a rule for all namespaces covers an organisation with a random name.
+        // Probe by reading from an organisation with a random name. Only a rule for all namespaces
+        // can allow that.
         let org = SessionId::random().map_err(Failure::service)?.to_string();
         let shard = ShardKey::new(&org, "any").expect("both names are valid");
         let options = ReadOptions::default().within(self.options.within);
@@ -171,7 +175,7 @@ impl Export<'_> {
         }
     }
 
-    /// Names the data that the format cannot hold.
+    /// Reports the data that the export format cannot hold, such as events and times to live.
     async fn report_omissions(&mut self, arguments: &ExportArgs) -> Result<(), Failure> {
         let (kv, within) = (self.kv, self.options.within);
         let uses = match &arguments.namespace {

@@ -382,7 +382,8 @@ impl Import<'_> {
         Ok(None)
     }
 
-    /// Gives up the refused lines of a key whose later line was applied. They would undo it.
+    /// Drops the rate-limited lines of `key`, because a later line for that key was applied.
+    /// Retrying them would overwrite the newer value.
     fn drop_overtaken(&mut self, key: &(ShardKey, String)) {
         let overtaken = self.limited.extract_if(.., |line| line.key == *key).count() as u64;
         self.summary.frames += overtaken;

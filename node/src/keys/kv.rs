@@ -255,7 +255,8 @@ async fn list(
     Ok(Exit::Done)
 }
 
-/// Reads a page at the `revision` of the earlier pages, so that no transaction appears in part.
+/// Reads one page of a scan. Pass the `revision` of the first page for all later pages, so that the
+/// listing never shows half of a transaction.
 pub(crate) async fn page_at(
     kv: &Kv,
     shard: &ShardKey,

@@ -88,7 +88,7 @@ impl ScriptState {
             let denial = access::Denial::from_reason(reason).unwrap();
             let reply = Reply::Known(envelope::encode_refusal(&denial.into()));
             let Decision::Accept(commit) = accepted else { unreachable!() };
-            // A session has no room for many refusals.
+            // Simulate that a session remembers only a few refusals: a retry gets no reply.
             let evicted = Commit { reply: Reply::Forgotten, ..commit.clone() };
             known.decided.insert(frame.id.serial, Decision::Accept(evicted));
             return Ok(Decision::Accept(Commit { reply, ..commit }));

@@ -95,7 +95,7 @@ fn result_text(key: &str, result: &TransactionResult) -> String {
     }
 }
 
-/// Why the words are no transaction.
+/// Why the arguments do not form a valid transaction.
 #[derive(Debug, PartialEq, thiserror::Error)]
 enum SyntaxError {
     #[error("the transaction ends before {missing}")]

@@ -46,7 +46,7 @@ impl Hold {
         }
     }
 
-    /// Gives it up, and returns whether it lasted until now.
+    /// Releases the lock, leadership or lease, and returns whether it was still held.
     pub(crate) async fn release(self) -> Result<bool, LockError> {
         match self {
             Self::Lock(guard) | Self::Leadership(guard) => guard.release().await,

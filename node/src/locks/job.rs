@@ -143,8 +143,8 @@ impl<'a> Job<'a> {
     }
 }
 
-/// Gives the command the huge pages that the caller has. The allocator turns them off for this
-/// process before `main`, and children inherit that.
+/// Turns transparent huge pages back on for the child command, if the parent process has them. The
+/// allocator turns them off for this process before `main`, and children inherit that setting.
 #[cfg(target_os = "linux")]
 fn restore_huge_pages() {
     let caller = Pid::as_raw(rustix::process::getppid());

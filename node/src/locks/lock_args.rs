@@ -69,8 +69,9 @@ pub(crate) struct ClaimArgs {
     /// The waiter with the highest priority gets the lock first
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub(crate) priority: i32,
-    /// Resume the lock or queue position of this holder, if it has one. Two running processes must
-    /// never use the same name [default: a random name]
+    /// Holder name; resumes this holder's lock or queue position [default: a random name]
+    ///
+    /// Two running processes must never use the same name.
     #[arg(long, value_name = "NAME")]
     pub(crate) holder: Option<String>,
     /// The lock belongs to this lease, and lasts as long as it does

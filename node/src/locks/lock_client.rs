@@ -146,7 +146,7 @@ impl LockClient<'_> {
             .map_err(ReleaseError::MajorityLost)
             .and_then(|answer| answer.map_err(ReleaseError::Lock));
         let (status, is_cut_short) = ended?;
-        // The release can succeed even though this process had given up the lock as lost.
+        // The release can succeed even though this process had already treated the lock as lost.
         let held = if is_cut_short { Ok(false) } else { released };
         Ok(outcome(noun, &command[0], status, held)?)
     }
@@ -193,7 +193,7 @@ async fn run_command(
     job.supervise(hold).await.map_err(Failure::service)
 }
 
-/// Why a release does not show whether the hold has lasted.
+/// Why a release failed. It is then unknown whether the lock or lease was held to the end.
 #[derive(Debug, thiserror::Error)]
 enum ReleaseError {
     #[error(transparent)]

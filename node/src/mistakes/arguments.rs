@@ -21,20 +21,22 @@ is 1 unless all are equal. Under driver raft, a node that differs from the major
 
 #[derive(Debug, Args)]
 pub(crate) struct SkipArgs {
-    /// The position that the status names; several only with --accept-data-loss
+    /// The position of the step that panics, from `status`; several need --accept-data-loss
     #[arg(required = true, value_name = "POSITION", value_parser = position)]
     pub(crate) positions: Vec<Position>,
-    /// Skip it even if it was acknowledged: recover from this stopped node, in a new timeline
+    /// Skip the step even if it was acknowledged, by recovering from this stopped node
+    ///
+    /// The recovery starts a new timeline.
     #[arg(long)]
     pub(crate) accept_data_loss: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RepairArgs {
-    /// The group, as in g0 [default: all in which the node has found its state to be wrong]
+    /// The group, as in g0 [default: all groups in which the node has found its state to be wrong]
     #[arg(long, value_parser = group)]
     pub(crate) group: Option<GroupId>,
-    /// Bring the old state back, unless a snapshot has replaced it
+    /// Restore the old state, unless a snapshot has already replaced it
     #[arg(long)]
     pub(crate) undo: bool,
 }

@@ -15,7 +15,7 @@ pub(crate) struct NodeAt {
     pub(crate) address: Address,
 }
 
-/// Why a text names no node with its address, or no host.
+/// Why an argument is not a valid `n1=HOST:PORT` or host name.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AddressError {
     #[error("{text:?} has no `=`; write n1=HOST:PORT")]

@@ -104,7 +104,8 @@ pub(crate) async fn close(node: &AnyNode, result: Result<Exit, Failure>) -> Resu
     Ok(exit)
 }
 
-/// Like [`failure`], for a command whose job is to find that the program does not fit the data.
+/// Like [`failure`], for a command that checks whether this program can replay the stored data. A
+/// replay error is then the command's finding, and gets exit code 1.
 pub(crate) fn finding(error: NodeError) -> Failure {
     let is_finding = matches!(error, NodeError::Open(OpenError::Replay { .. }));
     let Failure { exit, message } = failure(error);

@@ -1,6 +1,7 @@
-//! Decides which target a command has, and refuses the options that it would otherwise drop.
+//! Selects the target of a command: a local data directory or a remote cluster.
 //!
-//! Flags choose the target. Without such a flag, variables do. The default is `./quorate-data`.
+//! Flags take precedence over environment variables. The default is `./quorate-data`. A flag that
+//! the command would ignore is an error.
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -22,13 +23,17 @@ const NO_CREATE: &str = "--no-create";
 /// The targets that a command can work on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Takes {
+    /// A cluster, or a data directory, which is the default.
     Either,
-    /// Either, without a default: a lock in a directory that nobody has named excludes nobody.
+    /// A directory or a cluster, which the user must name. Locks need this: a lock in the default
+    /// directory would not exclude the clients of a cluster.
     Named,
+    /// Only a local data directory.
     Directory,
-    /// A cluster, and these flags for other purposes.
+    /// Only a cluster. The listed flags are also allowed, because the command has another use for
+    /// them.
     Cluster(&'static [&'static str]),
-    /// No target, and these flags for other purposes.
+    /// No target. The listed flags are allowed, because the command has another use for them.
     Neither(&'static [&'static str]),
 }
 
@@ -66,7 +71,7 @@ impl Takes {
     }
 }
 
-/// The options that concern the target.
+/// The flags and environment variables that the user has set to select a target.
 #[derive(Debug, Default)]
 struct Given {
     flags: Vec<&'static str>,
@@ -74,13 +79,14 @@ struct Given {
     is_in_memory: bool,
     has_connect_variable: bool,
     has_credential_variable: bool,
-    /// A variable that names a data directory, or its configuration.
+    /// The name of an environment variable that is set, and selects a data directory or a node's
+    /// configuration.
     directory_variable: Option<&'static str>,
     /// Whether the cluster is named by an address, and so needs a credential.
     is_address: bool,
 }
 
-/// Why the options name no single target.
+/// Why the options do not select exactly one target that the command supports.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Conflict {
     #[error("this command does not use {0}; omit it")]
@@ -148,14 +154,15 @@ impl Given {
         if self.has(CREDENTIAL) && !uses_credential {
             return Err(Conflict::Credential(CREDENTIAL));
         }
-        // A flag that names a client's file overrules the variable.
+        // `QUORATE_CREDENTIAL` is unused here. That is an error, unless `--connect` has explicitly
+        // named a client's configuration file.
         if self.has_credential_variable && is_cluster && !uses_credential && !self.has(CONNECT) {
             return Err(Conflict::Credential("QUORATE_CREDENTIAL"));
         }
         Ok(is_cluster)
     }
 
-    /// Returns `None` if nothing names a target.
+    /// Returns whether the options name a cluster or a local node, or `None` if they name neither.
     fn names_cluster(&self) -> Result<Option<bool>, Conflict> {
         if self.has(CONNECT) || self.has(CONFIG) || self.has(DATA_DIR) || self.is_in_memory {
             return Ok(Some(self.has(CONNECT)));
@@ -168,7 +175,8 @@ impl Given {
     }
 }
 
-/// Selects the target of a command. Afterwards, `global.connect` is set only if that is a cluster.
+/// Selects the target of a command. In the result, `connect` is set only if the target is a
+/// cluster.
 pub(crate) fn select(
     mut global: Global,
     matches: &ArgMatches,

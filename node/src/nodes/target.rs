@@ -58,7 +58,8 @@ impl TargetSpec {
         Ok(Self::Remote(Box::new(config)))
     }
 
-    /// Makes the client believe one node if `is_local`, so that it needs no other validator.
+    /// With `is_local`, makes the client accept one node's answers without confirmation by other
+    /// validators. A local read then works without a quorum.
     pub(crate) fn local_if(mut self, is_local: bool) -> Self {
         if let Self::Remote(config) = &mut self {
             config.confirm_answers &= !is_local;
@@ -135,8 +136,8 @@ impl TargetSpec {
     }
 }
 
-/// Returns whether `file` does not exist, and looks like a host, HOST:PORT, a list of those, or a
-/// URL.
+/// Returns whether the value of `--connect` is an address instead of a file. An address looks like
+/// a host, HOST:PORT, a list of those, or a URL, and no file has that name.
 pub(super) fn is_address(file: &Path) -> bool {
     let text = file.to_string_lossy();
     let has_port = text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
@@ -191,8 +192,10 @@ impl Target {
         }
     }
 
-    /// Returns the backend for frames of the key-value store. A cluster with another state
-    /// machine refuses them, but would accept them as its own through `backend`.
+    /// Returns the backend for frames of the key-value store.
+    ///
+    /// Use this instead of `backend` for key-value frames, so that a cluster with another state
+    /// machine refuses them. Through `backend`, that cluster would apply them as its own frames.
     pub(crate) fn kv_backend(&self) -> Arc<dyn Backend> {
         Arc::clone(self.kv().session().backend())
     }

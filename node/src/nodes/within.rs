@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that has missed a first check may only be slow, so it gets the time of a handshake.
 const SECOND_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A command has given up, because no election can succeed.
+/// A command has stopped waiting, because too few voters are reachable to elect a leader.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "too few members are reachable (no answer from {}): {hint}; --within waits longer",

@@ -59,7 +59,7 @@ async fn execute(
         let access = if force { access.clone().forced() } else { access.clone() };
         access.change(edit, within).await
     };
-    // The rules that the node enforces in place of a policy without any.
+    // Fetches the node's default rules, which apply only while the policy has no rules.
     let defaults = async |policy: &Policy| match policy.is_enforced() {
         true => Ok(Policy::default()),
         false => access.default_rules(within).await,
@@ -106,7 +106,8 @@ async fn execute(
         }
     };
     let policy = changed.map_err(|error| failure(kv, error))?;
-    // The change has succeeded, even if it has taken the right to ask from its author.
+    // Ignore an error here. The change has succeeded, but may have removed this client's right to
+    // read the default rules.
     let defaults = defaults(&policy).await.ok();
     let text = || match command {
         PolicyCommand::Sync => report::text(&policy, defaults.as_ref()),

@@ -24,8 +24,8 @@ use crate::terminal::output::{print_as, print_done};
 use crate::terminal::progress;
 use crate::terminal::stderr::eprint_line;
 
-/// How long `member approve` waits for a further node once the change is active. A node that is
-/// down, or has yet to be added, would use all of `--within`.
+/// How long `member approve` waits for the remaining nodes once the change is active. Without this
+/// limit, a node that is down or not yet added would delay it for all of `--within`.
 const LATE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time between two queries for the progress of a change.

@@ -15,7 +15,7 @@ interrupted, they wait until you repeat or cancel the move.";
 pub(crate) enum NamespaceCommand {
     /// Print each namespace with its group, and its unfinished move if it has one
     List,
-    /// Remove an empty namespace, and free its room; a later write creates it again
+    /// Remove an empty namespace to free its space; a later write creates it again
     Remove {
         /// Organisation and namespace
         #[arg(value_name = "ORG/NS", value_parser = ShardKey::parse)]
@@ -32,7 +32,7 @@ pub(crate) enum NamespaceCommand {
         #[command(flatten)]
         trust: Trust,
     },
-    /// End a running or interrupted move; the namespace stays unless the target has taken over
+    /// Cancel a move; the namespace stays in its group unless the target has already taken over
     Cancel {
         /// Organisation and namespace
         #[arg(value_name = "ORG/NS", value_parser = ShardKey::parse)]
@@ -40,7 +40,7 @@ pub(crate) enum NamespaceCommand {
         #[command(flatten)]
         trust: Trust,
     },
-    /// Move namespaces from the fullest groups to one group, until it has its share
+    /// Move namespaces from the fullest groups to one group, until that group has its fair share
     Rebalance {
         /// The group, such as g1
         #[arg(long, value_name = "GROUP", value_parser = group)]

@@ -41,7 +41,7 @@ async fn release(
 }
 
 /// Returns the cursor after all frames that were accepted before this call. Unlike `Cursor::now`,
-/// it tells the operator where subscribers can resume.
+/// it has explicit positions, which show the operator where subscribers can resume.
 async fn applied(backend: &dyn Backend, within: Duration) -> Result<Cursor, Failure> {
     let mut positions = Vec::new();
     for shard in backend.shard_of_each_active_group() {

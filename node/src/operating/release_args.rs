@@ -14,15 +14,16 @@ Examples:
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct ReleaseArgs {
-    /// The cursor of the saved copy, as in 'after g0/1/42.0, g1/1/7.3'
+    /// The cursor at which you saved the subscriber's store, as in 'after g0/1/42.0, g1/1/7.3'
     #[arg(value_name = "CURSOR", value_parser = saved_cursor)]
     pub(crate) cursor: Option<Cursor>,
-    /// Release all frames that are accepted so far, even if a subscriber has not handled them
+    /// Release all frames accepted so far, even if a subscriber has not handled them
     #[arg(long)]
     all: bool,
 }
 
-/// Refuses the words `now` and `beginning`, which are the cursor of no saved copy.
+/// Parses a cursor with explicit positions. Refuses `now` and `beginning`, because the cursor must
+/// be the one at which the subscriber's store was saved.
 fn saved_cursor(text: &str) -> Result<Cursor, Error> {
     let cursor: Cursor = text.parse()?;
     if cursor.positions().next().is_none() {

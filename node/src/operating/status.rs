@@ -197,7 +197,8 @@ fn operators_text<'a>(statuses: impl Iterator<Item = &'a Status>) -> String {
 
 /// Names the silent members, if they may be the reason for an old protocol version.
 fn protocol_text(statuses: &Statuses) -> String {
-    // Only `Stateless` needs version 7, and its nodes report the problem `frames_not_kept`.
+    // Do not warn about version 6. Only `Stateless` needs version 7, and its nodes report an older
+    // version themselves, as the problem `frames_not_kept`.
     let supported = 6;
     let Some(group) = newest(statuses) else { return String::new() };
     let is_silent = |node: &NodeId| statuses.iter().any(|(at, it)| at == node && it.is_err());

@@ -1,6 +1,6 @@
 //! The standard `OTEL_` variables that the OpenTelemetry SDK leaves to its caller.
 
-/// A variable asks for something that this program lacks.
+/// An `OTEL_` variable selects an exporter or a protocol that this program does not support.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unsupported {
     #[error("OTEL_TRACES_EXPORTER is {exporters:?}; use `otlp` or `none`")]

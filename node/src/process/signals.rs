@@ -44,10 +44,11 @@ const TERMINATING: &[Signal] = &[
 /// The signals that end any command.
 const STOPPING: [Signal; 2] = [Signal::TERM, Signal::INT];
 
-/// Whether the command handles each of them by itself.
+/// For each signal in `STOPPING`, whether the command has its own handler.
 static IS_HANDLED: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
 
-/// Lets the command handle a signal, which then has no other effect.
+/// Returns a stream of the signal, and records that the command handles it. `end_as_first_process`
+/// then no longer ends the process on that signal.
 pub(crate) fn signal(kind: SignalKind) -> io::Result<unix::Signal> {
     let stream = unix::signal(kind)?;
     if let Some(at) = STOPPING.iter().position(|it| it.as_raw() == kind.as_raw_value()) {
@@ -56,8 +57,10 @@ pub(crate) fn signal(kind: SignalKind) -> io::Result<unix::Signal> {
     Ok(stream)
 }
 
-/// Makes SIGTERM and ^C end the first process of a container after `delay`, unless the command
-/// handles them. The kernel would discard them.
+/// Makes SIGTERM and SIGINT end the process after `delay`, if it is PID 1, as in a container.
+///
+/// The kernel discards these signals for PID 1 unless it has a handler. A signal that the command
+/// handles through `signal` is left to the command.
 pub(crate) fn end_as_first_process(delay: Duration) -> io::Result<()> {
     if !getpid().is_init() {
         return Ok(());

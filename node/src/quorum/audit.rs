@@ -181,7 +181,8 @@ fn stored_in(
     Ok((data_dir, genesis))
 }
 
-/// Returns the genesis of the configured node. The one in the `audited` data proves nothing.
+/// Returns the genesis of the configured node. The genesis inside the `audited` data is not
+/// trusted, because forged data could include a matching one.
 fn configured_genesis(config: &Config, audited: &Path) -> Result<Genesis, Failure> {
     if config.driver.kind == QUORUM {
         return builtin::genesis(config).map_err(open::failure);

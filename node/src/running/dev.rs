@@ -121,7 +121,8 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
     }
 }
 
-/// Lets the nodes found the cluster again if none has data, as after the deletion of all `data`.
+/// Renews the permits that Raft nodes need to create a cluster, if no node has data. This lets a
+/// user start over by deleting the nodes' `data` directories.
 fn renew_permits(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let directories = || cluster.nodes.keys().map(|node| (*node, dir.join(node.to_string())));
     if cluster.driver != "raft" || directories().any(|(_, it)| it.join("data/MANIFEST").exists()) {

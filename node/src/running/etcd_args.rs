@@ -40,22 +40,24 @@ pub(crate) struct EtcdImportArgs {
     /// The namespace that gets the keys
     #[arg(long, value_name = "ORG/NS", default_value = "etcd/default", value_parser = ShardKey::parse)]
     pub(crate) namespace: ShardKey,
-    /// The writers are stopped: copy the rest, compare both sides, and open the key space
+    /// Copy the remaining changes, compare both sides, and open the keys to clients
+    ///
+    /// Stop all writers of the old etcd first.
     #[arg(long)]
     pub(crate) finish: bool,
     /// Remove an unfinished import
     #[arg(long, conflicts_with = "finish")]
     pub(crate) abort: bool,
-    /// The authority of the member's certificate
+    /// The CA certificate with which to verify the etcd member
     #[arg(long, value_name = "FILE")]
     pub(crate) cacert: Option<PathBuf>,
-    /// A client certificate for the member
+    /// The client certificate to present to the etcd member
     #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"])]
     pub(crate) cert: Option<PathBuf>,
-    /// Its key
+    /// The private key of --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub(crate) key: Option<PathBuf>,
-    /// A user of etcd who may read all keys; the variable ETCDCTL_PASSWORD has the password
+    /// An etcd user that may read all keys; set the password in ETCDCTL_PASSWORD
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
 }

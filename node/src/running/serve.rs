@@ -3,7 +3,7 @@
 //! ```text
 //! open --> serve --+-- on an event, and every second: log changes
 //!                  +-- SIGHUP: reload the TLS certificates and the tokens
-//!   ^------------- +-- a damaged checkpoint: hand over the leadership --> close
+//!   ^------------- +-- a corrupt checkpoint: hand over the leadership --> close
 //!                  +-- SIGTERM, SIGINT: hand over the leadership --> close --> exit
 //!                                       +-- a second signal: exit immediately
 //! ```
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Opens the node, and runs it. Returns `None` if it must be opened again to mend its files.
+/// Opens the node, and runs it. Returns `None` if it must be reopened to repair its files.
 async fn serve(
     mut config: Config,
     machine: &Machine,
@@ -74,7 +74,8 @@ async fn serve(
     // Accept connections during replay. A log line reports when the node is ready.
     config.node.open_within = Duration::ZERO;
     let backups = config.backup.clone();
-    // The schedule reports such a location, for which a node must not stay down.
+    // A malformed backup path must not keep the node from starting. The backup schedule gets the
+    // original value, and reports it as a problem.
     if backups.unusual_path().is_some() {
         config.backup.url.clear();
     }
@@ -131,7 +132,8 @@ fn certificate_files(config: &Config) -> Result<Option<NetworkConfig>, Failure> 
         }
         _ => None,
     };
-    // With a secret, the node has no certificate files, and renews by itself.
+    // A node with the cluster's secret has no certificate files: it issues and renews its own
+    // certificate.
     Ok(network_config.filter(|_| !config.cluster.has_secret()))
 }
 
@@ -141,7 +143,7 @@ struct Ports {
     gateway: Option<etcd::Gateway>,
 }
 
-/// An open node, with everything that runs beside it.
+/// An open node with its servers, its backup schedule and the application's tasks.
 struct Service<'a> {
     node: &'a AnyNode,
     servers: Vec<http::Server>,
@@ -154,7 +156,7 @@ struct Service<'a> {
 enum Ending {
     /// The node has faulted, so it cannot hand over its leadership.
     Fault(Failure),
-    /// The node shuts down in order. `result` is that of [`serve`], unless closing fails.
+    /// An orderly shutdown. [`serve`] returns `result`, unless closing the node fails.
     Shutdown { why: &'static str, result: Result<Option<Exit>, Failure> },
 }
 
@@ -305,7 +307,8 @@ impl<'a> Service<'a> {
         tokio::select! {
             ended = close(node, tasks, servers, schedule, &status_log) => {
                 match (result, ended) {
-                    // The damaged checkpoint can also fail to close.
+                    // The node is about to be reopened because of a corrupt checkpoint, which can
+                    // also make closing fail. Log that failure, and reopen anyway.
                     (Ok(None), Err(failure)) => {
                         status_log.log(&failure.message);
                         Ok(None)
@@ -324,9 +327,9 @@ impl<'a> Service<'a> {
     }
 }
 
-/// Closes the node after `failure`, and returns that.
+/// Closes the node after `failure`, and returns `failure`.
 async fn abandon(node: &AnyNode, failure: Failure) -> Failure {
-    // The first failure says more than a failure to close.
+    // Ignore an error from closing: the original failure is more useful.
     let _ = node.close().await;
     failure
 }

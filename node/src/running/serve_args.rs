@@ -9,20 +9,22 @@ use crate::setup::arguments::QUIC;
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// Form or join a cluster with this secret from init-cluster. The variable QUORATE_SECRET may
-    /// hold its text instead
+    /// Create or join a cluster with this secret file from init-cluster
+    ///
+    /// Alternatively, put the text of the secret in QUORATE_SECRET.
     #[arg(long, value_name = "FILE")]
     secret: Option<String>,
-    /// With a secret: further nodes to ask, besides the founders
+    /// With a secret: more nodes to contact, besides the founders
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,..")]
     join: Vec<Address>,
-    /// With a secret: the address to listen on [default: all, with the founders' port]
+    /// With a secret: the address to listen on [default: all interfaces, on the founders' port]
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<String>,
-    /// With a secret: the address at which the others reach this node [default: found out]
+    /// With a secret: the address at which the others reach this node [default: detected]
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// With a secret: a spare is a learner that replaces a voter that stays silent [default: voter]
+    /// With a secret: the node's role; a spare is a learner that replaces an unresponsive voter
+    /// [default: voter]
     #[arg(long, value_name = "WORD", value_parser = ["voter", "learner", "spare"])]
     role: Option<String>,
     /// How nodes and clients connect [default: as configured; with a secret, quic]

@@ -26,7 +26,8 @@ pub(super) fn chosen(
     Ok(admin.clone())
 }
 
-/// Says which principals have rights, and which have none. Returns `None` if all have.
+/// Returns a notice for the user that lists the principals without rights in the new cluster.
+/// Returns `None` if all principals have rights.
 pub(super) fn describe(
     cluster: &Cluster,
     arguments: &InitClusterArgs,

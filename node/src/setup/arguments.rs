@@ -17,7 +17,9 @@ pub(crate) const QUIC: &str = "quic";
 
 #[derive(Debug, Args)]
 pub(crate) struct InitClusterArgs {
-    /// Driver raft: the first nodes of a cluster that forms and heals itself; all share one secret
+    /// Driver raft: the addresses of the first nodes, which share one secret
+    ///
+    /// These nodes form the cluster, and maintain its membership, by themselves.
     #[arg(
         long,
         required_unless_present_any = ["nodes", "cards"],
@@ -33,19 +35,20 @@ pub(crate) struct InitClusterArgs {
         conflicts_with = "founders"
     )]
     pub(crate) nodes: Vec<NodeAt>,
-    /// Driver quorum: the cards of validators that have made their own keys; each gets a bundle
+    /// Driver quorum: the card files from `validator init`; each gets a certificate bundle
     #[arg(long, value_delimiter = ',', value_name = "FILE,..")]
     #[arg(conflicts_with_all = ["founders", "nodes", "from", "scheme"])]
     pub(crate) cards: Vec<PathBuf>,
-    /// How long the first nodes may found the cluster
+    /// How long the first nodes are permitted to create the cluster
     #[arg(long, value_name = "TIME", default_value = "1day")]
     #[arg(conflicts_with_all = ["cards", "from"], value_parser = humantime::parse_duration)]
     pub(crate) found_within: Duration,
     /// The directory to create; if it exists, it must be empty
     #[arg(long, value_name = "DIR", value_parser = new_directory::parser())]
     pub(crate) out: PathBuf,
-    /// Grow the cluster from the data of a single node, which must be in --nodes, or the first of
-    /// --founders; the others join it
+    /// Grow the cluster from the data of a single node, which the other nodes join
+    ///
+    /// That node must be in --nodes, or be the first of --founders.
     #[arg(long, value_name = "DATA_DIR")]
     pub(crate) from: Option<PathBuf>,
     /// Validity of the TLS certificates of nodes and clients
@@ -58,8 +61,9 @@ pub(crate) struct InitClusterArgs {
     /// Driver quorum: signature scheme, ed25519, ml-dsa-65 or hybrid [default: ed25519]
     #[arg(long, value_name = "WORD")]
     pub(crate) scheme: Option<Scheme>,
-    /// Fault model crash: clients sign their calls, as they always do under byzantine; access rules
-    /// need that
+    /// Fault model crash: make clients sign their calls, which access rules require
+    ///
+    /// Under fault model byzantine, clients always sign.
     #[arg(long)]
     pub(crate) signed_frames: bool,
     /// Driver quorum: rotate even a healthy proposer after this many heights [default: 1000]
@@ -71,7 +75,7 @@ pub(crate) struct InitClusterArgs {
     /// Names of the clients; each gets its own directory
     #[arg(long, value_delimiter = ',', value_name = "NAME,..", default_value = "client")]
     pub(crate) clients: Vec<String>,
-    /// Further names under which HTTP clients reach every node, such as that of a load balancer
+    /// More host names under which HTTP clients reach every node, such as a load balancer's
     #[arg(long, value_delimiter = ',', value_name = "HOST,..", value_parser = host_name)]
     pub(crate) http_hosts: Vec<String>,
     /// With --founders: serve HTTPS on this port, as in 7480
@@ -83,12 +87,14 @@ pub(crate) struct InitClusterArgs {
     /// With --founders: back up each hour to this bucket, or to a directory that all nodes mount
     #[arg(long, value_name = "URL", conflicts_with_all = ["nodes", "cards"])]
     pub(crate) backup: Option<String>,
-    /// The clients and tokens that have all rights until the first access rule, or '*' for all;
-    /// others may only monitor [default: the first of --clients]
+    /// The clients and tokens with all rights, or '*' for all [default: the first of --clients]
+    ///
+    /// Other clients and tokens may only monitor. This applies until the first access rule is
+    /// added.
     #[arg(long, value_name = "NAME,..")]
     pub(crate) admin: Option<String>,
-    /// With --founders: keep the settings and tokens of this node.toml [default: that beside
-    /// --from]
+    /// With --founders: copy the settings and tokens of this node.toml [default: the node.toml next
+    /// to --from]
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "cards"])]
     pub(crate) like: Option<PathBuf>,
 }
@@ -98,13 +104,15 @@ pub(crate) struct InitNodeArgs {
     /// An id that the cluster has never used, and the address at which peers reach the node
     #[arg(value_name = "n4=HOST:PORT", required_unless_present = "card")]
     pub(crate) node: Option<NodeAt>,
-    /// Driver quorum: answer the card of a validator that has made its own keys, with a bundle
+    /// Driver quorum: issue a certificate bundle for this card file from `validator init`
     #[arg(long, value_name = "FILE", conflicts_with = "node")]
     pub(crate) card: Option<PathBuf>,
-    /// With --card: the id or host is known, because its owner renews its certificates or returns
+    /// With --card: accept an id or host that the cluster already knows
+    ///
+    /// Use this when its owner renews its certificates, or returns to the cluster.
     #[arg(long, conflicts_with = "node")]
     pub(crate) again: bool,
-    /// Driver quorum: the present signature scheme [default: that of the genesis]
+    /// Driver quorum: the current signature scheme [default: the scheme in the genesis]
     #[arg(long, value_name = "WORD", conflicts_with = "card")]
     pub(crate) scheme: Option<Scheme>,
     /// The output directory of init-cluster, which holds the certificate authority
@@ -134,10 +142,10 @@ pub(crate) struct InitValidatorArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct InstallArgs {
-    /// The bundle that the holder of the authority has made for your card
+    /// The bundle that the certificate authority has issued for your card
     #[arg(value_name = "FILE")]
     pub(crate) bundle: PathBuf,
-    /// The directory that `validator init` has made
+    /// The directory that `validator init` created
     #[arg(long, value_name = "DIR")]
     pub(crate) into: PathBuf,
     /// The node was a founder, has been removed, and returns with new keys
@@ -155,13 +163,13 @@ pub(crate) enum CertsCommand {
     },
     /// Replace the TLS certificate and key of a node or client
     Renew(RenewArgs),
-    /// Make a new secret for the nodes, or the first one of an existing cluster
+    /// Create a new secret for the nodes, or the first secret of an existing cluster
     NewSecret(AuthorityArgs),
     /// Print a new token for HTTP and etcd, and add its hash to the tokens of the nodes
     NewToken(NewTokenArgs),
     /// Replace the authority, the secret and all TLS certificates; the old ones stay valid
     Rotate(RotateArgs),
-    /// Revoke a client, a TLS certificate or a secret for good, and end its connections
+    /// Permanently revoke a client, a TLS certificate or a secret, and close its connections
     Revoke(RevokeArgs),
 }
 
@@ -174,7 +182,7 @@ pub(crate) struct AuthorityArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct NewTokenArgs {
-    /// The principal
+    /// The principal: the name under which the access rules know the token
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
     /// The file of http.tokens_file, such as cluster/node/tokens; it is created if it is missing
@@ -198,7 +206,7 @@ pub(crate) struct RevokeArgs {
     /// A PEM file, whose first certificate is revoked
     #[arg(value_name = "FILE", group = "what")]
     pub(crate) file: Option<PathBuf>,
-    /// Revoke all certificates that this client has got so far
+    /// Revoke all certificates issued to this client so far
     #[arg(long, value_name = "NAME", group = "what", requires = "authority")]
     pub(crate) client: Option<String>,
     /// Repeat the revocations that --authority has recorded, after a restore or a recovery
@@ -213,7 +221,7 @@ pub(crate) struct RevokeArgs {
     /// The output directory of init-cluster, which holds the certificate authority
     #[arg(long, value_name = "DIR")]
     pub(crate) authority: Option<PathBuf>,
-    /// Do not wait until no member depends on it; such members are cut off
+    /// Revoke at once, even if members still depend on the key; those members are disconnected
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -22,7 +22,7 @@ use crate::nodes::address::NodeAt;
 use crate::setup::files::replace;
 use crate::terminal::escape::escaped;
 
-/// Room for a genesis of the largest size.
+/// Large enough for a genesis of the maximum size.
 const FILE_BYTES_MAX: u64 = 2 << 20;
 
 /// The public keys of an organisation.

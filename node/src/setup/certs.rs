@@ -200,11 +200,12 @@ fn of_ports(Config { http, etcd, .. }: &Config) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Warns about each certificate of a port that is overdue. Returns whether all are valid now.
+/// Warns about each certificate of the HTTP and etcd ports that is invalid or overdue for renewal.
+/// Returns whether all are valid now.
 pub(crate) fn check_ports(config: &Config) -> bool {
     let (now, mut are_valid) = (SystemTime::now(), true);
     for file in of_ports(config) {
-        // Loading the port reports an unreadable file.
+        // Skip an unreadable file: the port reports it when it loads its certificates.
         for info in CertificateInfo::read(&file).into_iter().flatten() {
             let is_valid = (info.not_before..info.not_after).contains(&now);
             if !is_valid || now >= info.warning() {

@@ -100,7 +100,7 @@ fn check_directory(directory: &Path, own: &CertificateInfo) -> Result<(), Failur
     }
 }
 
-/// Returns the cluster directory: the given one, or the one in which a certificate lies.
+/// Returns the cluster directory: the given one, or the one that contains a certificate.
 fn find_directory(
     arguments: &RevokeArgs,
     config: &ClientConfig,
@@ -297,7 +297,8 @@ async fn revoke(
     }
     remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
     check_in_effect(client, &keys).await?;
-    // A refusal would fail an operator who has already deleted the folder of a stolen client.
+    // Report an unknown name only after revoking it. It may be a typo, but the operator may also
+    // have deleted the folder of a stolen client, which must still be revoked.
     if let Some(name) = &arguments.client
         && !is_known(name, directory, &policies[0])?
     {
@@ -315,7 +316,8 @@ fn signing_key_name(principal: &str) -> String {
     format!("signing key of {principal}")
 }
 
-/// Nothing tells whether such a key is from before the revocation, or was set after it.
+/// Warns if a principal whose signing key was revoked still has a key in the policy. The policy
+/// does not show whether that key was set before or after the revocation.
 fn warn_of_other_signing_keys(policy: &Policy, revoked: &[(String, String)]) {
     let names = BTreeSet::from_iter(revoked.iter().map(|(_, name)| name));
     for (principal, _) in policy.keys().filter(|it| names.contains(&signing_key_name(it.0))) {
@@ -386,7 +388,7 @@ enum InUseError {
     CutOff(Unreached),
 }
 
-/// Why a client that refuses the keys does not reach a member.
+/// Why a member is unreachable for a test client that already rejects the keys to revoke.
 #[derive(Debug, thiserror::Error)]
 enum Unreached {
     #[error(transparent)]

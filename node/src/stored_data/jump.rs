@@ -1,4 +1,4 @@
-//! How far revisions jump in `restore` and `recover`.
+//! How far `restore` and `recover` advance the revisions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,8 +12,9 @@ use crate::terminal::stderr::eprint_line;
 
 #[derive(Debug, Args)]
 pub(crate) struct JumpArgs {
-    /// Keep revisions within 14 digits, for etcd clients in Lua; no namespace may have averaged
-    /// 50,000 writes per second
+    /// Keep revisions within 14 digits, for etcd clients written in Lua
+    ///
+    /// Use this only if no namespace has averaged 50,000 writes per second or more.
     #[arg(long)]
     short_revisions: bool,
 }

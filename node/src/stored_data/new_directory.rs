@@ -1,4 +1,5 @@
-//! The argument that names a directory to create.
+//! Parses an argument that names a path to create, and refuses likely mistakes such as an
+//! unexpanded `~`.
 
 use std::path::PathBuf;
 

@@ -40,7 +40,8 @@ pub(crate) async fn run(
     options.accept_other_outcomes.clone_from(accept_other_outcomes);
     options.drivers = plug_ins::drivers().clone();
     let repository = Repository::open(url).map_err(failure)?;
-    // The restore itself reports a backup that is missing or unreadable.
+    // Find out which state machine wrote the backup. Ignore errors here, because the restore itself
+    // reports a missing or unreadable backup.
     let sample = async {
         let id = match id {
             Some(id) => *id,

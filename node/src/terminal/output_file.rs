@@ -15,11 +15,12 @@ const LINKS_MAX: usize = 40;
 /// Which users may read a file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Access {
-    /// The umask decides, or the mode of the replaced file.
+    /// A new file follows the umask. A replaced file keeps its mode.
     Public,
-    /// The owner, like a data directory. A replaced file keeps its mode.
+    /// Only the owner may read a new file, as in a data directory. A replaced file keeps its mode.
     Data,
-    /// The owner, and the group if the replaced file was readable by just these two.
+    /// Only the owner may read the file. The group keeps its access if the replaced file was
+    /// readable by only the owner and the group.
     Secret,
 }
 

@@ -15,10 +15,10 @@ use crate::program;
 use crate::terminal::escape::{one_line, printable};
 use crate::terminal::progress;
 
-/// Messages that may wait for the background thread. Further ones are dropped.
+/// The capacity of the background thread's queue, in messages. Further messages are dropped.
 const QUEUED_MAX: usize = 4096;
 
-/// How long an ending process waits until its messages are written.
+/// How long an exiting process waits for its queued messages to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 static BACKGROUND: Mutex<Option<Background>> = Mutex::new(None);
@@ -95,7 +95,7 @@ pub(crate) fn eprint_dated(line: &str) {
 struct Background {
     queue: NonBlocking,
     worker: WorkerGuard,
-    /// The number of dropped lines that a message has reported.
+    /// How many of the dropped lines a notice has already reported.
     reported: usize,
 }
 
@@ -112,15 +112,16 @@ impl Background {
             let count = dropped - self.reported;
             let notice = format!("{count} lines were dropped, because the log was not read\n");
             self.queue.write_all(notice.as_bytes())?;
-            // A notice that is dropped itself does not count.
+            // If the queue dropped the notice too, do not count the notice as a lost line. The
+            // original lines remain to be reported.
             self.reported += if counter.dropped_lines() == dropped { count } else { 1 };
         }
         Ok(())
     }
 }
 
-/// Leaves all further messages to a thread, so that a full pipe or a paused terminal blocks nothing
-/// else. Call [`flush`] before the process ends.
+/// Writes all further messages from a background thread, so that a full pipe or a paused terminal
+/// cannot block the caller. Call [`flush`] before the process exits.
 pub(crate) fn write_in_background() {
     let builder = NonBlockingBuilder::default().buffered_lines_limit(QUEUED_MAX);
     let (queue, worker) = builder.thread_name("quorate-stderr").finish(Direct);
@@ -131,7 +132,8 @@ pub(crate) fn write_in_background() {
 pub(crate) fn flush() {
     let Some(Background { worker, .. }) = background().take() else { return };
     let (flushing, flushed) = mpsc::channel::<()>();
-    // The guard prints a message if it gives up, which can block, too.
+    // Drop the guard on another thread. If its own flush times out, it prints a message, and that
+    // can block too.
     let _ = thread::Builder::new().spawn(move || drop((worker, flushing)));
     let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
 }
@@ -154,7 +156,8 @@ impl Write for Messages {
     }
 }
 
-/// Standard error, above the progress. A closed one is no reason to stop.
+/// Writes directly to standard error, above the progress display. Errors are ignored, so that a
+/// closed standard error does not stop the program.
 struct Direct;
 
 impl Write for Direct {
@@ -179,7 +182,7 @@ mod tests {
         let (reader, writer) = io::pipe().unwrap();
         let (queue, worker) = NonBlockingBuilder::default().buffered_lines_limit(4).finish(writer);
         let mut background = Background { queue, worker, reported: 0 };
-        // Each line is longer than the pipe.
+        // Each line is larger than the pipe's buffer, so the background thread blocks.
         let (line, sent) = ("x".repeat(1 << 20) + "\n", 20);
         (0..sent).for_each(|_| drop(background.write(line.as_bytes())));
         let mut counted = 0;

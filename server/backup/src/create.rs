@@ -58,7 +58,7 @@ pub struct Created {
     pub continues: Option<bool>,
 }
 
-/// A state that a node has fixed, and the backups that the location had before.
+/// A backup that the node has prepared, and the backups that existed at that time.
 struct Begun {
     ids: Vec<BackupId>,
     previous: Option<BackupInfo>,
@@ -78,8 +78,9 @@ impl Repository {
         node: &dyn Replicator,
         options: &BackupOptions,
     ) -> Result<Created, BackupError> {
-        // The node may take long to begin, and others pause for a lease. A backup that yields to
-        // others looks for them first.
+        // Let the node prepare its state before taking the lease, because that can take long and
+        // the lease blocks other processes. With `unless_running`, take the lease first: if another
+        // backup is running, the node need not prepare anything.
         let begun = match options.unless_running {
             true => None,
             false => Some(self.begin(node, options, self.list().await?).await?),
@@ -90,7 +91,8 @@ impl Repository {
         created
     }
 
-    /// Waits until the node has fixed the state that follows the backups `ids`.
+    /// Asks the node to prepare the state to back up, and waits until it is ready. `ids` are the
+    /// existing backups, of which the newest intact one becomes the predecessor.
     async fn begin(
         &self,
         node: &dyn Replicator,

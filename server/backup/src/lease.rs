@@ -13,7 +13,7 @@ const FOLDER: &str = "running";
 /// How often a holder writes its lease again.
 const RENEW_AFTER: Duration = Duration::from_secs(60);
 
-/// A holder that has not renewed its lease for this long gives up.
+/// A holder that has not renewed its lease for this long aborts its work.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// Others ignore a lease of this age. The margin covers a request with all its retries.

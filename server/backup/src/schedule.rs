@@ -34,7 +34,7 @@ const WITHIN_MIN: Duration = Duration::from_secs(5);
 /// The longest random delay. It is also at most a tenth of the interval.
 const JITTER_MAX: Duration = Duration::from_secs(10);
 
-/// A backup that lies further in the future has a wrong time, and must not delay the next one.
+/// A backup dated further in the future has a wrong time, and must not delay the next one.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// How long a stop waits for the store to delete a lease.
@@ -67,8 +67,10 @@ impl Schedule {
         Ok((Repository::open(&config.url)?, keep))
     }
 
-    /// Starts the schedule, or returns `None` if `config.url` is empty. A path that does not look
-    /// like one also starts none, and becomes a problem of the node.
+    /// Starts the schedule, or returns `None` if `config.url` is empty.
+    ///
+    /// If the URL is a malformed path, such as one with an unexpanded `~`, no schedule starts
+    /// either. The node then reports a problem in its status.
     ///
     /// The schedule logs its failures and tries again. [`Node::metrics`] reports its results.
     ///
@@ -213,7 +215,8 @@ impl<S> Worker<S> {
         if !self.time_to_next().is_zero() {
             return Ok(());
         }
-        // A node without a quorum must not hold a lease while it waits: the others would yield.
+        // Wait for a quorum before taking the lease. While this node holds the lease, the other
+        // nodes skip their backups.
         self.node.ready(READY_TIMEOUT).await.map_err(BackupSourceError::new)?;
         let within = self.retry_after().max(WITHIN_MIN);
         let options = BackupOptions { unless_running: true, within, ..BackupOptions::default() };
@@ -266,7 +269,7 @@ struct Task {
     name: &'static str,
     /// Why the last attempt failed, for the status of the node.
     problem: Option<String>,
-    /// The beginning of the attempts in a row that have met a lease.
+    /// When another process's lease first blocked the current series of attempts.
     blocked_since: Option<Instant>,
 }
 
@@ -276,7 +279,7 @@ impl Task {
     }
 
     /// Records an attempt, and returns whether it counts as a failure. Nodes that share a location
-    /// meet each other's leases, so a lease counts only when it has blocked for `tolerance`.
+    /// routinely hit each other's leases, so that counts only once it has lasted for `tolerance`.
     fn record(
         &mut self,
         result: &Result<(), BackupError>,

@@ -76,7 +76,7 @@ pub(crate) async fn run(shared: Weak<Shared>, url: String) {
         let situation = Vec::from_iter(groups.map(|it| it.members.clone()));
         if !situation.is_empty() && pace.is_due(situation) {
             match store(&tenant, status.node, &url).await {
-                // A validator cannot write under access rules.
+                // Under driver `quorum` with access rules, a node may not write. Warn only once.
                 Err(it) if it.code() == Code::PermissionDenied => {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!("the etcd API cannot {TASK}: {}", it.message());
@@ -94,7 +94,7 @@ pub(crate) async fn run(shared: Weak<Shared>, url: String) {
     }
 }
 
-/// The voters of each group.
+/// The voters of each group. When they change, the pauses between attempts start over.
 type Situation = Vec<Vec<NodeId>>;
 
 /// Spaces out the attempts to announce the URL after a refusal, because each one writes to the log.
@@ -103,7 +103,7 @@ type Situation = Vec<Vec<NodeId>>;
 #[derive(Default)]
 struct Pace {
     situation: Situation,
-    /// The number of calls in this situation.
+    /// The number of calls of `is_due` since the voters last changed.
     calls: u64,
 }
 

@@ -43,7 +43,7 @@ const TENANTS_MAX: usize = 1024;
 const CALL_BYTES: usize = 16 << 10;
 const RESPONSE_BYTES: usize = 4 << 10;
 
-/// A call that waits for room counts as this many streams, which bounds the number of such calls.
+/// A call that waits for memory counts as this many streams, which limits how many calls can wait.
 const WAITING_CALL_SEATS: usize = 32;
 
 /// A message up to this size, such as the answer to a keep-alive, never waits behind events.
@@ -195,8 +195,8 @@ impl Front {
         if let Some(authorizer) = &tenant.authorizer {
             authorizer.precheck_any(WITHIN).await.map_err(|_| DENIED)?;
         }
-        // The call is charged to the memory of its account. If that is used up, the call waits for
-        // room for a small message, which is then `covered` while it arrives.
+        // The call is charged to the memory of its account. If that is used up, the call waits
+        // until enough is free for a small message, which is then `covered` while it arrives.
         let (mut request, mut covered) = (Share::default(), 0);
         if !account.requests.try_cover(&mut request, CALL_BYTES) {
             let _seats = account.streams.try_take(WAITING_CALL_SEATS).ok_or(TOO_MANY_REQUESTS)?;
@@ -229,8 +229,8 @@ impl Front {
         }
         let mut reply = (route.handler)(call).await?;
         if let Reply::One(one) = &mut reply {
-            // Do not wait for room, because the response is in memory already. Report a timeout
-            // rather than a refusal, because a write may have been applied.
+            // Do not wait for free memory, because the response is already allocated. Report a
+            // timeout rather than a refusal, because a write may have been applied.
             if !tenant.try_cover(&mut one.share, one.bytes) {
                 return Err(TIMED_OUT.into());
             } else if route.lasts() {
@@ -309,8 +309,8 @@ impl Front {
     }
 }
 
-/// Passes `messages` on as the principal's account has room for them. The stream ends at its first
-/// error, or with the status of `end`.
+/// Forwards `messages` as the principal's account has free memory for them. The stream ends at its
+/// first error, or with the status of `end`.
 fn until(
     end: BoxFuture<'static, Status>,
     tenant: Arc<Tenant>,
@@ -389,7 +389,10 @@ fn needs_leader(headers: &HeaderMap) -> bool {
     names.iter().any(|name| headers.get(*name).is_some_and(|value| value == "true"))
 }
 
-/// A call that requires a leader waits for a starting node only as long as a failover takes.
+/// Limits how long a call that requires a leader waits for a node that is not ready.
+///
+/// Returns the time of a failover, and the "no leader" response to send after it. Returns `None`
+/// for other calls.
 pub(crate) fn impatience(headers: &HeaderMap) -> Option<(Duration, Response)> {
     let encoding = if has_grpc_body(headers) { Encoding::Grpc } else { Encoding::Json };
     let recipient = Recipient { holder: Holder::default(), transfers: None };

@@ -13,7 +13,7 @@ pub(crate) type Names = &'static [&'static str];
 /// For a field that is no enumeration.
 pub(crate) const NO_NAMES: Names = &[];
 
-/// What a JSON value should have been. The error never quotes the input.
+/// A JSON value has the wrong form. The message says what was expected, and never quotes the input.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JsonError {
     #[error("expected an object")]

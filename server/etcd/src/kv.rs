@@ -63,8 +63,8 @@ async fn write(tenant: &Tenant, txn: &Txn<'_>) -> Result<(i64, Vec<Done>), Statu
         if let (revision, Some(done)) = attempt(tenant, txn).await? {
             return Ok((revision, done));
         }
-        // The attempt found no room, and may have started a sweep of the history. Retry for as long
-        // as the history shrinks.
+        // The attempt ran out of space, and may have started a sweep of the history. Retry for as
+        // long as the history shrinks.
         let left = Box::pin(tenant.summary(true)).await?.1.history_bytes;
         if left >= std::mem::replace(&mut history_bytes, left) {
             return Err(NO_SPACE.into());

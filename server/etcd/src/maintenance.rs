@@ -84,7 +84,7 @@ pub(crate) async fn members(
     })
 }
 
-/// No alarm is ever raised: a full key space takes writes again as soon as it has room.
+/// No alarm is ever raised: a full key space accepts writes again as soon as it has free space.
 pub(crate) async fn alarm(tenant: &Tenant, request: AlarmRequest) -> Result<HeaderOnly, Status> {
     const ACTIVATE: i32 = 1;
     if request.action == ACTIVATE {
@@ -93,7 +93,7 @@ pub(crate) async fn alarm(tenant: &Tenant, request: AlarmRequest) -> Result<Head
     defragment(tenant, Empty {}).await
 }
 
-/// Does nothing: compaction has freed the room already.
+/// Does nothing: compaction has already freed the space.
 pub(crate) async fn defragment(tenant: &Tenant, _: Empty) -> Result<HeaderOnly, Status> {
     Ok(HeaderOnly { header: tenant.header(tenant.summary(true).await?.0) })
 }

@@ -116,7 +116,7 @@ impl Tenant {
     }
 
     /// Reserves memory for a large response in `share`; a small one needs none. Returns `false` if
-    /// the account has no room now.
+    /// the account has too little free memory now.
     pub(crate) fn try_cover(&self, share: &mut Share, bytes: usize) -> bool {
         let has_room = bytes <= SMALL_BYTES_MAX || self.account.responses.try_cover(share, bytes);
         if !has_room {

@@ -56,7 +56,7 @@ pub(crate) async fn watch(
     Ok(stream::try_unfold(stream, next).boxed())
 }
 
-/// It runs only while its client has room for a response.
+/// A watch stream. It runs only while its client can accept another response.
 struct Stream {
     hub: Arc<Hub>,
     id: StreamId,
@@ -119,7 +119,7 @@ impl Stream {
         };
         let (tenant, share) = (&self.hub.tenant, &mut self.shares[0]);
         if !tenant.account.events.try_cover(share, PAGE_BYTES_MAX) {
-            // Queued events hold memory of the same account, so send them before waiting for room.
+            // Queued events hold memory of the same account, so send them before waiting for more.
             if self.hub.table().has_queued(self.id) {
                 return Ok(());
             }

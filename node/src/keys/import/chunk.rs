@@ -56,7 +56,8 @@ impl Chunk {
         let mut timeouts = 0;
         let mut backoff = BACKOFF;
         let mut retry_until = begun + within;
-        // An invalid call does not name its bad frame, so calls are halved until it is alone.
+        // When a call is refused as invalid, the error does not say which frame is bad. The number
+        // of frames per call is then halved until the bad frame is sent alone.
         let mut frames_per_call = frames.len();
         loop {
             let open: Vec<usize> = (0..frames.len())

@@ -1,7 +1,8 @@
-//! Reads the rows of a table one at a time, with their lines, and notices misplaced quotes.
+//! Reads the rows of a table one at a time, with their line numbers, and detects misplaced quotes.
 //!
-//! `csv_core` splits the fields. It accepts any quoting, and would take the rest of the file for
-//! one field, so each quoted field is compared with the bytes that it was read from.
+//! `csv_core` splits the fields, but accepts any quoting: after an unclosed quote, it reads the
+//! rest of the file as one field. This module therefore checks each quoted field against its raw
+//! bytes.
 
 use std::io::{self, BufRead};
 
@@ -11,7 +12,8 @@ use super::cursor::{Cursor, Location, Unreadable};
 use super::text::INVALID_TEXT;
 use crate::keys::ndjson::{BadLine, LINE_BYTES_MAX};
 
-/// As in Excel. It bounds the memory that a row of empty fields takes.
+/// The maximum number of fields in a row, as in Excel. It bounds the memory of a row of empty
+/// fields.
 const FIELDS_MAX: usize = 16_384;
 
 /// How the fields of a file are separated.
@@ -29,13 +31,14 @@ pub(super) struct Row {
     /// The line on which the row begins.
     pub(super) line: u64,
     pub(super) fields: Vec<String>,
-    /// Why the fields are only an approximation, and later rows are in doubt.
+    /// The first quoting or encoding error in the row. If set, `fields` and all later rows may be
+    /// wrong.
     pub(super) flaw: Option<BadLine>,
     /// Whether a field begins with a quote.
     pub(super) has_quoted: bool,
     /// Whether a quoted field contains `""`, as a spreadsheet writes a quote.
     pub(super) has_doubled_quote: bool,
-    /// Whether a field without quotes around it contains one, which no spreadsheet writes.
+    /// Whether an unquoted field contains a quote. Spreadsheets never write that.
     pub(super) has_bare_quote: bool,
 }
 
@@ -54,7 +57,7 @@ impl<R: BufRead> Rows<R> {
         Self { cursor: Cursor::new(text), dialect, reader, field: Vec::new() }
     }
 
-    /// Skips the lines above `line`, whatever quotes they have.
+    /// Skips the lines above `line`, without interpreting their quotes.
     pub(super) fn skip_to(&mut self, line: u64) -> io::Result<()> {
         while self.cursor.location().line < line && self.cursor.next()?.is_some() {}
         Ok(())
@@ -82,7 +85,8 @@ impl<R: BufRead> Rows<R> {
         }
     }
 
-    /// Adds a field, which must end before the offset `limit`. Returns whether the row ends.
+    /// Reads the next field into `row`, and returns whether it was the row's last one. Fails if the
+    /// field extends beyond the byte offset `limit`.
     fn read_field(&mut self, row: &mut Row, limit: u64) -> Result<bool, Unreadable> {
         let (start, offset) = (self.cursor.location(), self.cursor.bytes());
         let is_quoted = self.dialect.has_quoting && self.cursor.peek()? == Some(b'"');
@@ -139,7 +143,7 @@ mod tests {
 
     const COMMAS: Dialect = Dialect { delimiter: b',', is_padded: false, has_quoting: true };
 
-    /// Returns each row with its line, up to the first flaw.
+    /// Returns each row with its line number, or only the first error.
     fn split(text: &[u8], capacity: usize) -> Vec<String> {
         let mut rows = Rows::new(io::BufReader::with_capacity(capacity, text), COMMAS);
         let mut all = Vec::new();

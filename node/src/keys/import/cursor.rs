@@ -1,4 +1,4 @@
-//! Reads a file, and knows the line and column.
+//! A file reader that tracks the current line and column.
 
 use std::io::{self, BufRead};
 
@@ -70,7 +70,7 @@ impl<R: BufRead> Cursor<R> {
         Ok(self.reader.fill_buf()?.first().copied())
     }
 
-    /// Returns the next bytes, or none at the end of the file.
+    /// Returns the buffered bytes without consuming them. They are empty at the end of the file.
     pub(super) fn buffer(&mut self) -> io::Result<&[u8]> {
         self.reader.fill_buf()
     }

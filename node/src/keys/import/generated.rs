@@ -1,4 +1,5 @@
-//! Tables in random dialects and encodings are read exactly, or refused with an option that helps.
+//! A randomised test: a table in any dialect and encoding is either read exactly, or refused with a
+//! message that names a helpful option.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,7 +18,7 @@ const AWKWARD: &[&str] = &["id", "ID", "5\" disk", "\"Hi\"", "a\tb", "a;b|c", "t
 const TITLES: &[&[&str]] =
     &[&["Users"], &["Report", "March"], &["Sorted by", "id"], &["# 5\" disks"], &["Rows", "3"]];
 
-/// A table, and how it is saved.
+/// The records of a generated table, and the file that encodes them.
 struct Saved {
     records: Vec<BTreeMap<String, String>>,
     bytes: Vec<u8>,
@@ -86,7 +87,8 @@ fn save(random: &mut Rng, is_awkward: bool) -> Saved {
     Saved { records, bytes, header_line, delimiter, format, is_legacy }
 }
 
-/// Returns the message of a refusal, or else checks the records.
+/// Returns the error message if the import refuses the file. Otherwise asserts that it reads the
+/// expected records.
 fn refusal(options: &ImportArgs, saved: &Saved, about: &str) -> Option<String> {
     let mut source = match ImportSource::new(File::open(&options.file).unwrap(), options) {
         Ok(source) => source,

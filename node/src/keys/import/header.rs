@@ -1,32 +1,34 @@
-//! Finds the header of a table and its delimiter, or says which option must decide them.
+//! Detects the header line and the delimiter of a table. If either is ambiguous, the error names
+//! the option that sets it.
 
 use super::csv::{Dialect, Row, Rows};
 use super::cursor::Location;
 use crate::cli::{ImportArgs, ImportFormat};
 use crate::keys::ndjson::BadLine;
 
-/// Maximum number of lines above a header that `--header-line` does not name.
+/// How many lines may precede the header, unless `--header-line` gives its position.
 pub(super) const LINES_ABOVE_MAX: usize = 100;
 
-/// More lines than this, apart from comments, are another table rather than a title.
+/// The maximum length of a title above the header, without comment lines. A longer text is assumed
+/// to be another table.
 const TITLE_LINES_MAX: usize = 20;
 
 /// The delimiters that spreadsheets and databases write.
 const DELIMITERS: &[u8] = b",;\t|";
 
-/// A line, read as the header.
+/// A line that is parsed as a possible header.
 #[derive(Debug)]
 pub(super) struct Header {
     pub(super) dialect: Dialect,
     pub(super) row: Row,
-    /// Whether lines with text are above it.
+    /// Whether there are non-blank lines above the header, which the import skips.
     pub(super) skips_text: bool,
 }
 
-/// A line that is not blank: its number, and the text from its start on.
+/// A non-blank line: its number, and the file's text from the start of that line onwards.
 type Line<'a> = (u64, &'a [u8]);
 
-/// The first lines of a file.
+/// The first lines of a file, in which to search for the header.
 pub(super) struct Top<'a> {
     lines: Vec<Line<'a>>,
     delimiters: Vec<u8>,
@@ -34,10 +36,11 @@ pub(super) struct Top<'a> {
 }
 
 impl<'a> Top<'a> {
-    /// Keeps only the lines that `options` allow as the header, or as the first row without one.
+    /// Collects the lines that could be the header, given `options`. With `--columns` alone, the
+    /// table has no header, and only its first row is collected.
     pub(super) fn new(start: &'a [u8], options: &ImportArgs) -> Self {
         let is_tsv = options.format == Some(ImportFormat::Tsv);
-        // Excel names the delimiter in a line of its own.
+        // Excel can declare the delimiter in a first line such as `sep=;`.
         let named = match start {
             [b's', b'e', b'p', b'=', delimiter, b'\r' | b'\n', ..] => Some(*delimiter),
             _ => None,
@@ -57,7 +60,8 @@ impl<'a> Top<'a> {
         Self { lines, delimiters, has_quoting: !is_tsv }
     }
 
-    /// Returns the one line for which `is_usable` holds, and that cannot be a title or a row.
+    /// Finds the header: the line whose fields satisfy `is_usable`, and that is neither a title nor
+    /// a data row. Fails if two lines qualify.
     pub(super) fn header(
         &self,
         is_usable: impl Fn(&[String]) -> bool,
@@ -74,13 +78,13 @@ impl<'a> Top<'a> {
             };
             let fields = split(*line, header.dialect).fields;
             let is_row = header.fits(&fields);
-            // A row can have the name of a column as a value, as `ID` for Idaho. Its numbers and
-            // the rows right above it tell it from a header.
+            // A data row can contain a column's name as a value, such as `ID` for Idaho. Treat the
+            // line as data if it contains a number and directly follows other rows.
             let is_data =
                 is_row && has_rows && has_number(&fields) && self.lines[at - 1].0 + 1 == line.0;
             match candidate.transpose().filter(|_| !is_data) {
                 None => has_rows |= is_row,
-                // The earlier line has no rows, so it is a title.
+                // No rows follow the earlier candidate, so it was a title.
                 Some(candidate) if !is_row && !has_rows => found = Some(candidate?),
                 Some(_) => {
                     let (first, second) = (header.row.line, line.0);
@@ -95,8 +99,8 @@ impl<'a> Top<'a> {
         found.map(|header| self.below_title(header)).transpose()
     }
 
-    /// Returns the line that looks most like a header, for the error about its columns. With
-    /// `needs_row`, the next line must fit it.
+    /// Returns the line that looks most like a header, so that an error can list its columns. With
+    /// `needs_row`, a line counts only if the next line has matching fields.
     pub(super) fn likeliest(&self, needs_row: bool) -> Option<Header> {
         let widest = |line: &Line<'_>| self.splits(*line).max_by_key(|it| width(&it.row.fields));
         let lines = Vec::from_iter(self.lines.iter().filter(|line| !line.1.starts_with(b"#")));
@@ -123,7 +127,8 @@ impl<'a> Top<'a> {
         Ok(split.pop().or_else(|| whole.into_iter().next()))
     }
 
-    /// Fails if the lines above `header` look like a table, whose rows would be lost.
+    /// Checks that the lines above `header` are only a title. If they look like another table, this
+    /// fails, because the import would skip their rows.
     fn below_title(&self, header: Header) -> Result<Header, BadLine> {
         let (number, needed) = (header.row.line, width(&header.row.fields));
         let is_full = |line: &Line<'_>| {
@@ -142,13 +147,15 @@ impl<'a> Top<'a> {
         }
     }
 
-    /// Reads a line with each delimiter.
+    /// Parses `line` once with each possible delimiter.
     fn splits(&self, line: Line<'_>) -> impl Iterator<Item = Header> {
         self.delimiters.iter().map(move |delimiter| {
             let (delimiter, has_quoting) = (*delimiter, self.has_quoting);
             let mut dialect = Dialect { delimiter, is_padded: false, has_quoting };
             let mut row = split(line, dialect);
-            // A space hides the opening quote in `id, "a,b"`, so the piece `b"` counts as padded.
+            // Detect spaces after the delimiters, as in `id, "a,b"`. The space hides the opening
+            // quote, so the first split cuts that field in two. A piece that ends with a quote,
+            // here `b"`, therefore also counts as padded.
             if has_quoting && row.fields.get(1).is_some_and(|name| name.starts_with(' ')) {
                 let is_padded = |name: &String| name.starts_with(' ') || name.ends_with('"');
                 dialect.is_padded = row.fields[1..].iter().all(is_padded);
@@ -180,7 +187,7 @@ pub(super) fn is_json(text: &[u8]) -> bool {
     matches!(text, [b'{', rest @ ..] if matches!(rest.trim_ascii_start(), [] | [b'"' | b'}', ..]))
 }
 
-/// Returns the text from the start of each line on. A line ends with LF, CRLF or CR.
+/// Returns, for each line, the rest of `text` from that line on. Lines end with LF, CRLF or CR.
 pub(super) fn line_starts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(Some(text), |rest| {
         let end = rest.iter().position(|byte| matches!(byte, b'\r' | b'\n'))?;
@@ -192,7 +199,7 @@ fn width(fields: &[String]) -> usize {
     fields.iter().filter(|field| !field.trim().is_empty()).count()
 }
 
-/// Reads the row that begins at a line. A row beyond the limits has no fields.
+/// Parses the row that begins at a line. A row that exceeds the size limits gets no fields.
 fn split((line, rest): Line<'_>, dialect: Dialect) -> Row {
     let mut row = Rows::new(rest, dialect).next().ok().flatten().unwrap_or_default();
     row.line = line;

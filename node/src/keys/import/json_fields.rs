@@ -1,17 +1,18 @@
-//! Finds a field of a JSON object, also a nested one.
+//! Finds a field of a JSON object by its name or dotted path.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// The fields of an object, also repeated ones. Raw values keep the digits of numbers that a float
-/// cannot hold.
+/// The fields of a JSON object, including duplicates. The values stay unparsed, so that large
+/// numbers lose no digits.
 #[derive(Default)]
 pub(super) struct Fields<'a>(pub(super) Vec<(String, &'a RawValue)>);
 
 impl<'a> Fields<'a> {
-    /// Returns the values that have this name, or else those at this path of names between dots.
+    /// Returns the values of all fields named `path`. If there is none, treats `path` as a dotted
+    /// path into nested objects, such as `user.id`.
     pub(super) fn find(&self, path: &str) -> Vec<&'a str> {
         let named = self.0.iter().filter(|(name, _)| name == path).map(|(_, raw)| raw.get());
         let nested = self.0.iter().filter_map(|(name, raw)| {

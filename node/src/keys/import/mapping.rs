@@ -33,7 +33,7 @@ pub(super) enum Mapping {
 pub(super) enum MappingError {
     #[error("expected a JSON object")]
     NotObject,
-    /// The caller knows the place in the file, so the message has only the reason.
+    /// Invalid JSON. The message omits the position, because the caller adds the line in the file.
     #[error("{}", json_reason(.0))]
     Json(serde_json::Error),
     #[error("{}", .0.reason)]
@@ -42,7 +42,8 @@ pub(super) enum MappingError {
     MissingField { name: String },
     #[error("the object has the field `{name}` twice")]
     DuplicateField { name: String },
-    /// `inner` is the first field of the key, if that is an object.
+    /// The key is neither a string nor a number. If it is an object, `inner` is the name of its
+    /// first field, which the message suggests instead.
     #[error("the key `{key}` must be a string or a number{}", key_advice(.key, .inner.as_deref()))]
     KeyType { key: String, inner: Option<String> },
     #[error("the header has no column `{name}`, only {found:?}; {advice}")]
@@ -57,7 +58,7 @@ pub(super) enum MappingError {
     UnknownColumn { name: String, advice: &'static str },
 }
 
-/// Suggests the field `inner` of the object `key` as the key.
+/// Returns advice to use the nested field `key.inner` as the key, or an empty text.
 fn key_advice(key: &str, inner: Option<&str>) -> String {
     let advice = inner.map(|name| format!("; try --key {:?}", format!("{key}.{name}")));
     advice.unwrap_or_default().replace('"', "'")
@@ -109,12 +110,12 @@ impl Mapping {
         Ok(Line { shard: shard.clone(), key, value: Some(value) })
     }
 
-    /// Returns whether the value has all columns of a row.
+    /// Returns whether the import uses all columns of a row, which it does without `--value`.
     pub(super) const fn keeps_all(&self) -> bool {
         !matches!(self, Self::Records { value: Some(_), .. })
     }
 
-    /// Returns whether a line of a table has the columns that a header needs.
+    /// Returns whether `fields` name all required columns, and so could be the header.
     pub(super) fn has_required(&self, fields: &[String]) -> bool {
         self.required().iter().all(|name| fields.iter().any(|it| is_alike(it.trim(), name)))
     }

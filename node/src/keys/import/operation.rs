@@ -9,7 +9,7 @@ use quorate::{Bytes, Reply, kv};
 use crate::exit::denial;
 use crate::keys::ndjson::Line;
 
-/// Why a line has no frame.
+/// Why a line cannot be converted to a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OperationError {
     #[error("{0}")]

@@ -58,7 +58,7 @@ pub(super) struct Session<'a> {
     unanswered: HashSet<u64>,
     /// When the session was last renewed in all groups.
     renewed: Instant,
-    /// How long a request may stay unanswered before the import gives up.
+    /// How long a request may stay unanswered before the import fails.
     within: Duration,
 }
 
@@ -72,7 +72,8 @@ impl<'a> Session<'a> {
         within: Duration,
     ) -> Result<(Self, bool), Failure> {
         let mut signer = backend.signer().map_err(Failure::service)?;
-        // A driver of the application may have keys that cannot be stored.
+        // Resuming needs the session's signing key. If a custom driver does not expose that key,
+        // store no progress.
         let state_dir = state_dir.filter(|_| signer.as_ref().is_none_or(|it| it.key().is_some()));
         let (state, resumed) = match state_dir {
             None => (None, false),
@@ -120,7 +121,8 @@ impl<'a> Session<'a> {
         }
         let reached = self.backend.read_barrier(shard, Consistency::Linearizable, self.within);
         let group = reached.await.map_err(Failure::service)?.group;
-        // The home group needs no address.
+        // A frame goes to its namespace's home group by default. Name the group only if the
+        // namespace has moved.
         let is_home = group == self.backend.group(shard);
         let addressed = if is_home { shard.clone() } else { shard.in_group(group) };
         namespaces.insert(addressed.clone());
@@ -304,11 +306,13 @@ impl<'a> Session<'a> {
             let open = open.map_err(Failure::service)?;
             let problem = match self.backend.propose(open, self.within.min(ATTEMPT_TIMEOUT)).await {
                 Ok(Decision::Accept(_)) => return Ok(()),
-                // The log time that an idle group last reported was stale.
+                // The frame has expired because it was based on a stale log time, which an idle
+                // group last reported. Retry.
                 Ok(Decision::Reject(rejection @ Rejection::Expired)) => rejection.to_string(),
                 Ok(Decision::Reject(rejection)) => return Err(Failure::service(rejection)),
-                // Nodes may no longer have the proof of an old opening. An unproven answer is
-                // enough here, because every line gets its own proof.
+                // When an import resumes, the nodes may no longer have the proof that its session
+                // was opened. It is enough that a node reports the session as open, because the
+                // decision of every line comes with its own proof.
                 Ok(Decision::Timeout | Decision::Undecided) if self.is_open(shard).await => {
                     return Ok(());
                 }

@@ -17,7 +17,7 @@ use crate::cli::{ImportArgs, ImportFormat};
 use crate::exit::Failure;
 use crate::keys::ndjson::{self, BadLine, Line, Lines};
 
-/// How much of a file shows its format and its header.
+/// How many bytes at the start of a file are examined to detect its format and its header.
 const START_BYTES: u64 = 1 << 20;
 
 const UNKNOWN_FORMAT: &str = "the file is in none of the formats that can be imported: NDJSON, a \
@@ -54,8 +54,10 @@ enum Reader {
 }
 
 impl<'a> ImportSource<'a> {
-    /// Decides how to read `file`, which is the one that `options` name. Fails if that is in doubt,
-    /// or if a mistake in one record can hide where the next begins.
+    /// Detects how to read `file`, the opened `options.file`.
+    ///
+    /// Fails if the format is ambiguous. Also fails on an error that makes the boundaries of later
+    /// records uncertain, such as an unclosed quote.
     pub(super) fn new(file: File, options: &'a ImportArgs) -> Result<Self, Failure> {
         let (file, mapping) = (Arc::new(file), Mapping::of(options));
         let read = || {
@@ -67,13 +69,16 @@ impl<'a> ImportSource<'a> {
         Ok(Self { options, file, digest, bytes_total, mapping, reader })
     }
 
-    /// Returns the key of the import's progress. The same serial stands for another operation if
-    /// the file is read in another way.
+    /// Returns the hash under which the import's progress is stored.
+    ///
+    /// It covers the file and the options for reading it. Progress counts records, and with other
+    /// options the same record number could mean another operation.
     pub(super) fn identity(&self) -> blake3::Hash {
         let ImportArgs { encoding, delimiter, header_line, columns, .. } = self.options;
         let choices =
             serde_json::json!([encoding.map(|it| it.name()), delimiter, header_line, columns]);
-        // Imports that an older version began have the keys without choices.
+        // Without these options, keep the hash that older versions computed, so that their
+        // unfinished imports can resume.
         let choices = Some(choices).filter(|it| *it != serde_json::json!([(), (), (), ()]));
         let format = match (&self.reader, &self.mapping) {
             (Reader::Lines(_), Mapping::Operations) if choices.is_none() => return self.digest,
@@ -96,7 +101,7 @@ impl<'a> ImportSource<'a> {
         table.notes.iter().map(|note| format!("{}: {note}", self.options.file.display())).collect()
     }
 
-    /// Returns about how many bytes of the file are read.
+    /// Returns roughly how many bytes of the file have been read.
     pub(super) fn bytes(&self) -> u64 {
         (&*self.file).stream_position().unwrap_or_default()
     }
@@ -132,13 +137,15 @@ impl Reader {
             if let Some(table) = find_table(&start, (options, mapping), is_table, open)? {
                 return Ok(Self::Table { rows: table.rows(open()?)?, table });
             }
-            // Bad first lines must not prevent the import of the others.
+            // Not a table. It may still be NDJSON whose first lines are invalid, and those must not
+            // prevent the import of the other lines.
             let has_objects = line_starts(&start).take(LINES_ABOVE_MAX + 1).any(is_json);
             if !has_objects && !is_named(&options.file, "ndjson") || start.contains(&0) {
                 return Err(Location::of_line(1).problem(UNKNOWN_FORMAT).into());
             }
         }
-        // A nested object on a line of its own would pass for a record.
+        // Check for JSON that spans several lines. Read as NDJSON, a nested object on a line of its
+        // own would be imported as a record.
         let may_span = options.format.is_none() && format != Some(ImportFormat::Json);
         let spans = may_span && json_layout::spans_lines(open()?)?;
         format = if spans { Some(ImportFormat::Json) } else { format };
@@ -193,7 +200,8 @@ impl Reader {
     }
 }
 
-/// Returns `None` if the file is no table. With `is_table`, the options say that it is one.
+/// Detects the layout of a CSV or TSV table, or returns `None` if the file is not a table.
+/// `is_table` means that the options declare it to be one.
 fn find_table(
     start: &[u8],
     (options, mapping): (&ImportArgs, &Mapping),
@@ -202,14 +210,15 @@ fn find_table(
 ) -> Result<Option<Table>, Unreadable> {
     let (top, is_csv) = (Top::new(start, options), is_named(&options.file, "csv"));
     let header = top.header(|fields| match &options.columns {
-        // R writes a header without a name for the first column.
+        // R omits the first column's name from the header, so allow one more column.
         Some(columns) => {
             let lacking = usize::from(options.header_line.is_some() && fields.len() > 1);
             (named(fields)..=fields.len() + lacking).contains(&columns.len())
         }
         None => mapping.has_required(fields),
     });
-    // Archives, workbooks and UTF-16 without its mark have zeros near their start.
+    // Zero bytes near the start indicate an archive, a workbook, or UTF-16 without a byte order
+    // mark.
     let lines = if let Ok(Some(header)) = &header { header.row.line as usize } else { usize::MAX };
     let below = line_starts(start).nth(lines).map_or(0, <[u8]>::len);
     if start[..start.len() - below].contains(&0) {

@@ -38,7 +38,8 @@ struct StateFile {
     /// Whether any line was refused. A resumed import does not see settled refusals again.
     #[serde(default)]
     refused: bool,
-    /// Whether any namespace was outside of its home group. Release a58d63e refuses this field.
+    /// Whether any namespace was outside of its home group. Omitted if false, because older
+    /// versions refuse this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     moved: bool,
     /// Omitted if possible, because older versions refuse this field.
@@ -47,8 +48,9 @@ struct StateFile {
 }
 
 impl ImportState {
-    /// Loads the unfinished import with this digest, or starts one with a new session: that of
-    /// `signer`, if there is one. Also returns whether the import is resumed.
+    /// Loads the unfinished import with this digest, or starts a new import. A new import uses the
+    /// session of `signer` if given, and a new session otherwise. Also returns whether the import
+    /// is resumed.
     pub(crate) fn begin(
         directory: &Path,
         digest: &blake3::Hash,
@@ -91,7 +93,8 @@ impl ImportState {
         SessionId::new(number.expect("checked when it was read").to_be_bytes())
     }
 
-    /// Returns the signer of the import's session. `model` is any signer of the same client.
+    /// Restores the signer of the import's session from the stored key. `model` is any signer of
+    /// the same client.
     pub(crate) fn signer(&self, model: &Signer) -> io::Result<Signer> {
         let key = self.stored.key.as_ref().and_then(|key| BASE64_STANDARD.decode(key).ok());
         let signer = key.and_then(|key| model.resume(&key).ok());

@@ -1,4 +1,4 @@
-//! Decides how a table is read, and refuses one that has two plausible readings.
+//! Decides how to read a CSV or TSV table, and refuses a table that could be read in two ways.
 
 use std::io::{self, BufRead};
 
@@ -18,33 +18,38 @@ pub(super) struct Table {
     pub(super) columns: Vec<String>,
     /// Whether the user has named the columns, so that an empty name skips its column.
     is_named_by_user: bool,
-    /// The choices that the user should know.
+    /// Messages for the user about what was detected, such as skipped title lines.
     pub(super) notes: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
 struct Checks<'a> {
-    /// Whether the first column would be skipped as the numbers of the rows.
+    /// Whether the first column has no name and is skipped. It must then hold only row numbers.
     drops_first: bool,
-    /// Recognises a further header, unless the user has named the only one.
+    /// The mapping with which to detect a second header among the rows. `None` if the user has
+    /// passed `--header-line`.
     header_of: Option<&'a Mapping>,
 }
 
-/// The errors and the kinds of quotes in a table, when all its rows are read in one dialect.
+/// The result of reading all rows in one dialect: the errors, and how quotes are used.
 #[derive(Default)]
 struct Survey {
     flaw: Option<BadLine>,
-    /// Why the table cannot be imported, although its rows can be read.
+    /// The first sign that well-formed rows would be imported wrongly, such as a second header.
     doubt: Option<BadLine>,
+    /// The line of the first row with a quoted field.
     first_quoted: Option<u64>,
     has_doubled_quote: bool,
     has_bare_quote: bool,
+    /// The number of rows whose fields do not match the columns.
     misfits: u64,
 }
 
 impl Table {
-    /// Reads the whole file, which each call of `open` begins anew. With `has_known_quoting`, the
-    /// options or the name of the file have said whether quotes enclose fields.
+    /// Scans the whole file to choose its dialect and to check its rows.
+    ///
+    /// Each call of `open` reads the file from its start. `has_known_quoting` means that the
+    /// options or the file's name determine whether quotes enclose fields.
     pub(super) fn read<R: BufRead>(
         Header { mut dialect, row, skips_text }: Header,
         (options, mapping): (&ImportArgs, &Mapping),
@@ -55,7 +60,7 @@ impl Table {
         if let Some(flaw) = row.flaw.filter(|_| has_header) {
             return Err(flaw.into());
         }
-        // Only a header shows that spaces are no content.
+        // Without a header, a space after a delimiter may be data, so keep it.
         dialect.is_padded &= has_header;
         let (line, names) = (row.line, options.columns.as_ref().unwrap_or(&row.fields));
         let columns = mapping.columns(names).map_err(|it| Location::of_line(line).problem(it))?;
@@ -72,7 +77,8 @@ impl Table {
         if let Some(quoted) =
             survey.first_quoted.filter(|_| dialect.delimiter == b'\t' && !is_known)
         {
-            // Spreadsheets quote a table with tabs as CSV, and databases do not.
+            // Quotes in a tab-separated file are ambiguous: spreadsheets use them to enclose
+            // fields, but in database dumps they are text. Read the file both ways and compare.
             let mut plain = table.clone();
             plain.dialect = Dialect { has_quoting: false, is_padded: false, ..dialect };
             let as_text = plain.survey(open()?, checks)?;
@@ -113,7 +119,8 @@ impl Table {
             Some(name) => {
                 name.is_empty() && *at > 0 && !self.is_named_by_user && !fields[*at].is_empty()
             }
-            // Even an empty field can be the end of a row that a delimiter has shifted.
+            // An extra field is an error even if it is empty: an unquoted delimiter may have
+            // shifted the row.
             None => true,
         };
         let reason = if fields.len() < named(columns) {
@@ -130,6 +137,7 @@ impl Table {
         Err(Location::of_line(*line).problem(reason))
     }
 
+    /// Reads the rows in the table's dialect, up to the first malformed one.
     fn survey(&self, text: impl BufRead, checks: Checks<'_>) -> Result<Survey, Unreadable> {
         let (mut rows, mut survey) = (self.rows(text)?, Survey::default());
         for number in 0.. {
@@ -154,7 +162,8 @@ impl Table {
         Ok(survey)
     }
 
-    /// Returns why the row with this number, counted from 0, puts the reading in doubt.
+    /// Returns an error if a row suggests that the table is being misread, as a second header does.
+    /// `number` counts the rows from 0.
     fn doubt(
         &self,
         Row { line, fields, .. }: &Row,
@@ -180,7 +189,8 @@ impl Table {
                 if self.has_header { self.line } else { *line }
             )
         } else if drops_first && fields[0].trim().parse() != Ok(number) {
-            // pandas numbers rows from 0. Numbers from 1 could as well be those of customers.
+            // pandas writes an unnamed column of row numbers from 0, which is safe to skip. Other
+            // numbers could be data, such as customer ids.
             format!(
                 "the first column has no name, and is no count of the rows from 0; pass \
                  --header-line {} with --columns 'NAME{rest}' to store it, or with --columns \

@@ -4,11 +4,11 @@ use std::io::{self, BufRead, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding};
 
-/// The size of the decoded pieces.
+/// The size of the buffer for decoded text.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Stands for invalid input. It is invalid in UTF-8, too, so the reader of the record reports it
-/// with its line.
+/// The byte that replaces undecodable input. It is invalid UTF-8, so the record's parser reports
+/// the error, with a line number.
 const INVALID: u8 = 0xff;
 
 pub(super) const INVALID_TEXT: &str = "has bytes that are invalid in the file's encoding; name that with \

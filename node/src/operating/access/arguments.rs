@@ -128,7 +128,9 @@ pub(crate) struct Subject {
     /// A principal, or '*' for each principal without a limit of its own
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
-    /// Each namespace that matches; only the narrowest pattern applies, except for totals
+    /// A pattern of namespaces; the limit applies to each namespace that matches
+    ///
+    /// If several patterns match a namespace, only the narrowest applies, except for --total-bytes.
     #[arg(long, value_name = "PATTERN")]
     namespaces: Option<Pattern>,
 }
@@ -159,10 +161,12 @@ pub(crate) struct Amounts {
     /// Bytes that a namespace may hold
     #[arg(long, value_name = "BYTES", conflicts_with = "principal")]
     stored_bytes: Option<u64>,
-    /// Bytes that all the namespaces may hold together in each group, with 1,024 for each of them
+    /// Bytes that all matching namespaces may hold together in each group
+    ///
+    /// Each namespace counts 1,024 bytes in addition to its data.
     #[arg(long, value_name = "BYTES", conflicts_with = "principal")]
     total_bytes: Option<u64>,
-    /// Exempt the subject from a broader limit
+    /// Exempt the principal or the namespaces from a broader limit
     #[arg(long, conflicts_with_all = [
         "writes_per_second", "bytes_per_second", "stored_bytes", "total_bytes",
     ])]

@@ -67,7 +67,8 @@ impl Services {
             section(&mut table, "cluster").remove("admin");
             cluster.admin.clone_from(admin);
         }
-        // A name may have only an IPv6 address.
+        // Listen on IPv6 too unless all hosts are known to be IPv4: a host name may resolve only to
+        // an IPv6 address.
         let is_ipv4 = |host: &str| host == "localhost" || host.parse::<Ipv4Addr>().is_ok();
         let all =
             if cluster.nodes.values().all(|it| is_ipv4(it.host())) { "0.0.0.0" } else { "[::]" };

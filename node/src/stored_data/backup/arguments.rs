@@ -46,7 +46,7 @@ pub(crate) struct BackupArgs {
     /// A directory, or s3://BUCKET/PREFIX
     #[arg(required = true)]
     pub(crate) url: Option<String>,
-    /// Also write the chunks that earlier backups have, which repairs corrupt ones
+    /// Also rewrite the chunks that earlier backups have stored, which repairs corrupt chunks
     #[arg(long)]
     pub(crate) full: bool,
     /// With --connect: take the node's state as it is, without a quorum; it may lack recent writes
@@ -89,16 +89,18 @@ pub(crate) struct RestoreArgs {
     /// The backup [default: the newest]
     #[arg(long)]
     pub(crate) id: Option<BackupId>,
-    /// Restore the state at this time in UTC, which must lie between two backups
+    /// Restore the state at this time in UTC, which must be between two backups
     #[arg(long, value_name = "TIME", conflicts_with = "id", value_parser = parse_moment)]
     pub(crate) at: Option<SystemTime>,
     /// Keep the cluster id of the backup, and so its certificates; all old nodes must be gone
     #[arg(long)]
     pub(crate) keep_identity: bool,
-    /// Refuse the keys in this revoked.txt of the cluster directory from the first start on
+    /// Keep the keys in this file revoked from the first start; pass the cluster's revoked.txt
     #[arg(long, value_name = "FILE", requires = "keep_identity")]
     pub(crate) revoked: Option<PathBuf>,
-    /// Go on although this program gives stored commands other outcomes; the error names the ID
+    /// Continue even if this build replays stored commands with different outcomes
+    ///
+    /// Pass the ID from the error message.
     #[arg(long, value_name = "ID")]
     pub(crate) accept_other_outcomes: Option<String>,
     #[command(flatten)]
@@ -126,7 +128,9 @@ pub(crate) struct RecoverArgs {
     /// .before-switch-1 appended]
     #[arg(long, value_name = "DIR", value_parser = new_directory::parser())]
     pub(crate) backup: Option<PathBuf>,
-    /// Go on although this program gives stored commands other outcomes; the error names the ID
+    /// Continue even if this build replays stored commands with different outcomes
+    ///
+    /// Pass the ID from the error message.
     #[arg(long, value_name = "ID")]
     pub(crate) accept_other_outcomes: Option<String>,
     #[command(flatten)]

@@ -17,7 +17,7 @@ pub(crate) enum Location<'a> {
     S3(&'a str),
 }
 
-/// Why a text is no location.
+/// Why a text is not a valid backup location.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocationError {
     #[error("the location {0}; {FORMS}")]

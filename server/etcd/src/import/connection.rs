@@ -138,7 +138,7 @@ impl Connection {
         self.client.ready().await.map_err(failed)?;
         match self.client.streaming(request, path, ProstCodec::default()).await {
             Ok(response) => Ok(response.into_inner()),
-            // A status with a source comes from the connection, and not from the server.
+            // A status with a `source` is a connection error, not the server's answer.
             Err(status) => Err(status.source().map(causes).map_or(status, Status::unavailable)),
         }
     }
@@ -171,7 +171,8 @@ fn unusable(path: &Path, problem: impl ToString) -> ImportError {
     ImportError::File { path: path.into(), problem: problem.to_string() }
 }
 
-/// Checks the files itself, because tonic's errors do not name the file, and can quote a key.
+/// Loads the TLS files. They are validated here, because tonic's errors do not name the file and
+/// can quote a private key.
 fn tls(
     authority: &Path,
     identity: Option<&(PathBuf, PathBuf)>,

@@ -92,7 +92,7 @@ fn of_pages(range: Range<'_>) -> Range<'_> {
     Range { with_values: range.with_values || range.sort_by == SortBy::Value, ..range }
 }
 
-/// Reads all pages. Returns `None` if the principal's budget has no room for them.
+/// Reads all pages. Returns `None` if they exceed the principal's memory budget.
 pub(super) async fn gather(
     tenant: &Tenant,
     request: &RangeRequest,

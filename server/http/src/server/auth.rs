@@ -51,7 +51,8 @@ impl fmt::Display for Principal {
     }
 }
 
-/// A name that no rule could have. The error omits the name, which may be a misplaced token.
+/// A principal name that is invalid in access rules. The message omits the name, because it may be
+/// a token in the wrong place.
 #[derive(Debug, thiserror::Error)]
 #[error("a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @")]
 pub(crate) struct InvalidName;

@@ -63,7 +63,8 @@ pub(crate) struct Credentials {
     /// The TLS side of the server, and the identity that lists the trusted authorities.
     tls: watch::Sender<Option<(TlsAcceptor, Identity)>>,
     tokens: watch::Sender<Tokens>,
-    /// The certificate that expires first in each file that the port has loaded, by its key.
+    /// For each loaded certificate file: its setting, such as `http.certificate_file`, and the
+    /// certificate in it that expires first.
     first_to_expire: watch::Sender<Vec<(&'static str, CertificateInfo)>>,
 }
 

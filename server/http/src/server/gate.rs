@@ -39,7 +39,7 @@ use crate::server::v1::{conditions, idempotency, path, sse};
 /// Lets a browser run nothing from a response. A page sets its own policy.
 const DEFAULT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
 
-/// How long a request waits for room in the account of its principal.
+/// How long a request waits for free capacity in the account of its principal.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The router, the token and the account of a request.
@@ -205,7 +205,8 @@ impl Gate {
 enum AuthenticationError {
     #[error("send `Authorization: Bearer TOKEN`, or a client's TLS certificate")]
     NoCredentials,
-    /// Mounted routes do not see TLS certificates.
+    /// Like `NoCredentials`, for routes mounted in an application's server, which cannot see TLS
+    /// certificates.
     #[error("send `Authorization: Bearer TOKEN`")]
     NoToken,
     #[error("unknown token; check http.tokens_file")]

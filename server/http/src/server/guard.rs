@@ -1,4 +1,4 @@
-//! The state of a node that tells its ports which clients to refuse, and whether to serve at all.
+//! The node state from which a port decides which clients to refuse, and whether to serve at all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -27,12 +27,12 @@ enum Unavailable {
     Faulted,
     #[error("g{group} is {FAULTED}")]
     GroupFaulted { group: usize },
-    /// Never [`Health::Faulted`], whose cause is private.
+    /// Never holds [`Health::Faulted`], because a public probe must not reveal a fault's cause.
     #[error("{0}")]
     Health(Health),
     #[error("waiting: no quorum confirmed a read on this node within {QUORUM_TIMEOUT:?}")]
     NoQuorum,
-    /// Never [`ReadError::Faulted`], whose cause is private.
+    /// Never holds [`ReadError::Faulted`], because a public probe must not reveal a fault's cause.
     #[error(transparent)]
     Read(ReadError),
 }

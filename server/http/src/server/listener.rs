@@ -161,7 +161,7 @@ impl Listener {
 
 fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-    // `[::]` stands for all addresses, also on a system without IPv6.
+    // `[::]` means all addresses, so fall back to `0.0.0.0` on a system without IPv6.
     let is_all = address.ip() == Ipv6Addr::UNSPECIFIED;
     let socket = match socket {
         Err(_) if is_all => return bind((Ipv4Addr::UNSPECIFIED, address.port()).into()),

@@ -5,7 +5,10 @@ use axum::http::uri::Authority;
 
 use crate::server::origin;
 
-/// An extension of each request to a [`Mount`](crate::server::Mount). Its URI lacks the prefix.
+/// The original path and port of a request to a [`Mount`](crate::server::Mount).
+///
+/// It is stored as a request extension, because the URI that the routes see lacks the mount's
+/// prefix.
 #[derive(Clone, Debug)]
 pub(crate) struct Location {
     /// The path that the client has asked for, with the prefix.

@@ -30,7 +30,8 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 
 /// Returns all metrics of `node`, for a registry of [`prometheus_client`].
 ///
-/// Each scrape reads the node's counters, and needs no quorum. The collector checks no right.
+/// Each scrape reads the node's counters, and needs no quorum. The collector does not check access
+/// rights, so protect the route that serves it.
 ///
 /// ```
 /// use quorate_http::prometheus_client::{encoding::text::encode, registry::Registry};
@@ -50,7 +51,7 @@ pub fn collector<S: Debug + Send + Sync + 'static>(node: Arc<Node<S>>) -> Box<dy
 
 /// Returns all metrics of `node` as OpenMetrics text, for an application with another registry.
 ///
-/// The text ends with `# EOF`, so append it to your own, or serve it on a route of its own.
+/// The text ends with `# EOF`, so put it after your own metrics, or serve it on a separate route.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

@@ -12,7 +12,7 @@ use axum::http::header::{HOST, ORIGIN};
 use axum::http::uri::Authority;
 use quorate::{Config, NodeError, builtin};
 
-/// Why a request counts as one that a foreign web page may have caused.
+/// Why a request is refused as possibly sent by another site's web page.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OriginError {

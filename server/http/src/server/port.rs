@@ -53,8 +53,8 @@ const UNCLAIMED_REQUESTS_MAX: u32 = 256;
 /// The paths that reach the handler at every stage of the node.
 const PROBES: [&str; 5] = ["/health", "/healthz", "/livez", "/readyz", "/version"];
 
-/// Returns how long a request waits for a node that is not ready, and its answer then, unless it
-/// gets the usual ones.
+/// Sets a request's timeout for waiting on a node that is not ready. Returns the timeout and the
+/// response to send after it, or `None` for the default behaviour.
 type Impatience = fn(&HeaderMap) -> Option<(Duration, Response)>;
 
 type Handler = Arc<dyn Fn(Request, Connection) -> BoxFuture<'static, Response> + Send + Sync>;
@@ -137,7 +137,7 @@ impl Port {
         Self { guard, ..self }
     }
 
-    /// Lets some requests give up sooner on a node that is not ready.
+    /// Gives some requests a shorter timeout for waiting on a node that is not ready.
     #[doc(hidden)]
     #[must_use]
     pub fn impatient(self, impatience: Impatience) -> Self {
@@ -288,7 +288,7 @@ async fn speak(
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
     tokio::select! {
         biased;
-        // A removed or damaged node closes the connection, because clients keep sending calls to
+        // A removed or corrupt node closes the connection, because clients keep sending calls to
         // every address that accepts one.
         () = removed => return Ok(()),
         () = holder.evicted() => return Err(io::Error::other("the client has stalled")),

@@ -162,7 +162,7 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// Records the start of an authenticated request. Returns false if there is no room for it.
+    /// Records the start of an authenticated request. Returns false if there is no capacity for it.
     pub(crate) fn begin(
         &self,
         principal: &str,

@@ -45,10 +45,11 @@ enum LineError {
 pub(crate) struct Tokens(Vec<(Arc<str>, String)>);
 
 impl Tokens {
-    /// Replaces the tokens with those that can be read from the file, also if it has a problem:
-    /// taking access away must not depend on a typo elsewhere, or on the umask of an editor.
+    /// Replaces the tokens with the valid ones in the file, even if this then returns an error.
+    /// Deleting a token must revoke it, even if another line has a typo or the file's mode is
+    /// wrong.
     ///
-    /// A file that other users can access adds no token.
+    /// If other users can access the file, it can remove tokens but not add any.
     pub(crate) fn reload(&mut self, path: &Path) -> Result<(), ServerError> {
         let had_tokens = !self.0.is_empty();
         let (listed, problem) = match read(path) {
@@ -79,8 +80,8 @@ impl Tokens {
         }
     }
 
-    /// Returns the tokens of the valid lines, and the first problem. That names only the line
-    /// number, because any word of a wrong line may be a secret.
+    /// Returns the tokens of the valid lines, and a message for the first problem. The message does
+    /// not quote the line, because any word of it may be a secret.
     fn parse(mut text: &str) -> (Self, Option<String>) {
         let (mut tokens, mut first_problem) = (Self::default(), None);
         if text.len() as u64 > FILE_BYTES_MAX {
@@ -157,7 +158,7 @@ fn read(path: &Path) -> io::Result<(String, Option<u32>)> {
     let (file, mut bytes) = (File::open(path)?, Vec::new());
     let metadata = file.metadata()?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    // Only the lines with invalid bytes are then invalid.
+    // Decode lossily, so that invalid bytes invalidate only their own line.
     let text = String::from_utf8_lossy(&bytes).into_owned();
     Ok((text, key_file::exposed_mode(&metadata)))
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// How long requests are repeated. With one more attempt, this must stay below the ten minutes
-/// after which a backup gives up its lease.
+/// How long requests are retried. With one more attempt, this must stay below the ten minutes after
+/// which a backup that has not renewed its lease aborts.
 pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// How a request ended.

@@ -4,7 +4,8 @@ use std::io;
 
 use url::Url;
 
-/// Why no client can be built for a bucket. No variant holds a secret, or a text that may have one.
+/// Why the S3 client cannot be created. The messages never contain credentials, or input that might
+/// include them.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingsError {
     #[error(

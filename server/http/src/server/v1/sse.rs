@@ -59,7 +59,7 @@ pub(crate) fn is_event_source(headers: &HeaderMap) -> bool {
 }
 
 /// Turns an error response into a stream with only that error. An `EventSource` reconnects when a
-/// stream ends, but gives up for good at any status other than 200.
+/// stream ends, but stops permanently at any status other than 200.
 pub(crate) async fn ask_to_reconnect(error: Response) -> Response {
     let json = to_bytes(error.into_body(), usize::MAX).await.expect("an error is in memory");
     let event = Event::default().retry(RETRY_DELAY).event(ERROR);

@@ -307,8 +307,8 @@ fn from_json(codec: Codec, body: &[u8], noun: &str) -> Result<Request, ApiError>
     Ok(Request::encoded(codec, encoded)?)
 }
 
-/// Why the bytes from a node have no JSON form. The text lacks a subject, which the caller puts in
-/// front.
+/// Why an encoded value from a node cannot be converted to JSON. The caller starts the message with
+/// the name of what failed.
 #[derive(Debug, thiserror::Error)]
 enum ToJsonError {
     #[error("cannot be decoded: {0}")]
@@ -317,7 +317,7 @@ enum ToJsonError {
     Write(#[from] serde_json::Error),
 }
 
-/// Converts what a node has encoded.
+/// Decodes a value from a node with `codec`, and returns it as JSON.
 fn to_json(codec: Codec, encoded: &[u8]) -> Result<Box<RawValue>, ToJsonError> {
     Ok(to_raw_value(&codec.decode(encoded)?)?)
 }
