@@ -385,7 +385,7 @@ pub(crate) struct WatchArgs {
     /// Exit after this many changes
     #[arg(long, value_name = "CHANGES")]
     pub(crate) limit: Option<u64>,
-    /// Exit once the watch is up to date; this is the default without --connect
+    /// Exit once the watch is up to date; without --connect, it always does
     #[arg(long)]
     pub(crate) no_follow: bool,
     /// How often to check that the watch is up to date, from 100ms to 1m

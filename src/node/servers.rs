@@ -103,9 +103,10 @@ impl<S: ?Sized> Node<S> {
         self.shared.problems.unstarted.remove(key);
     }
 
-    /// Records the certificate that a port has loaded, so that the status and the metrics show its
-    /// expiry. `key` is its setting, such as `http.certificate_file`. A later call with the same
-    /// key replaces the certificate.
+    /// Records the certificate that a port has loaded, so that status and metrics show its expiry.
+    ///
+    /// `key` is the certificate's setting, such as `http.certificate_file`. A later call with the
+    /// same key replaces the certificate.
     #[cfg(feature = "quic")]
     pub fn report_certificate(&self, key: &'static str, info: &crate::tls::CertificateInfo) {
         let times = (info.not_after, info.warning());
