@@ -23,7 +23,7 @@ pub(crate) struct Administration {
     /// The member list that the engine reported last.
     members: MemberList,
     step_down: StepDown,
-    /// Whether this node should not lead.
+    /// Whether this node should not lead, because its disk is full, corrupt or too slow.
     pub(crate) is_unfit: bool,
 }
 

@@ -26,7 +26,8 @@ pub(crate) struct Checkpoints {
     /// The mark that was delivered with the last applied index.
     mark: Bytes,
     requests: Vec<Request>,
-    /// No checkpoint begins below this index.
+    /// No checkpoint begins until this index is applied. A single node sets it to the end of its
+    /// log at startup, so that it stores no half-replayed state.
     pub(crate) held_until: Index,
     /// Present if the state is in a database, and jobs make the checkpoints.
     pub(crate) exports: Option<Box<Exports>>,

@@ -56,8 +56,8 @@ pub struct CoreConfig {
     /// The newest protocol version that this node agrees to. A group that has already risen above
     /// it stays there, and this node follows.
     pub protocol_max: ProtocolVersion,
-    /// The oldest protocol version that this node proposes. Only tests lower it, to let the members
-    /// agree on a rise.
+    /// The oldest protocol version that this node proposes. Only tests lower it, to exercise how
+    /// the members agree on an upgrade.
     pub protocol_min: ProtocolVersion,
 }
 

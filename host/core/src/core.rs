@@ -74,7 +74,7 @@ const APPLY_FRAMES_PER_TURN: usize = 8192;
 /// A batch counts as at least one frame for this many bytes, because a frame can hold many writes.
 const BYTES_PER_FRAME: u64 = 1024;
 
-/// Why a group with [`HostCore::taken_at`] refuses backups and new members.
+/// The error for backups and new members while [`HostCore::taken_at`] is set.
 const TAKING: &str = "the node is storing the results of the earlier program; try again";
 
 /// The replica of one group on one node.
@@ -102,12 +102,15 @@ pub struct HostCore<C: Responders> {
     jobs: Jobs,
     /// Decides whether the replica may serve.
     integrity: Integrity,
-    /// Whether the shell has yet to judge the edits of the restored state.
+    /// Whether the shell has yet to check a restored snapshot against the types of this build.
     is_newly_restored: bool,
-    /// See [`take_results`](Self::take_results).
+    /// The pending update of the results file; see [`take_results`](Self::take_results).
     results: Option<Option<Box<Results>>>,
-    /// The index of another build's results, until a checkpoint has them. A backup or a new member
-    /// would meanwhile apply their steps with the rules of this program.
+    /// The index at which this build adopts the values that the previous build computed. It is set
+    /// until a checkpoint stores those values.
+    ///
+    /// Until then, the group refuses backups and new members. They would replay the log with the
+    /// new code, and could compute different values.
     taken_at: Option<Index>,
     /// Whether the state machine has types or a database.
     has_application: bool,
@@ -243,7 +246,7 @@ impl<C: Responders> HostCore<C> {
 
     #[cold]
     fn route_admin_requests(&mut self, now: Now, effects: &mut Effects<C>) {
-        // A proposer that may lie could report success, so the local engine answers instead.
+        // A Byzantine proposer could falsely report success, so the local engine answers instead.
         let own = self.engine.may_members_lie.then_some(self.status.node);
         let leader = own.or_else(|| self.status.proposer());
         let (tag, status) = (RequestTag::of(&self.state), self.engine.get().status());

@@ -22,7 +22,8 @@ use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId}
 /// each list.
 #[derive(Debug)]
 pub struct Effects<C: Responders> {
-    /// A changed note. Store it before any other effect of the turn.
+    /// The group's record of panics and state differences, if it has changed. Store it before any
+    /// other effect of the turn.
     pub note: Option<Box<Note>>,
     /// Log writes. Report their completion with `HostCore::durable`.
     pub writes: Vec<LogWrite>,
@@ -58,7 +59,8 @@ pub struct Effects<C: Responders> {
     /// Whether to check if the operator has approved skipping a step. Report the result with
     /// `HostCore::set_approval`.
     pub reads_approval: bool,
-    /// Whether to call `HostCore::rewind`, and to drop the pairs of a rejected checkpoint.
+    /// Whether the shell must call `HostCore::rewind`, which rebuilds the state from disk. The
+    /// shell must then also drop the pairs that it holds from a rejected checkpoint.
     pub rewinds: bool,
 }
 
@@ -99,8 +101,9 @@ pub struct Fetch {
 }
 
 impl Fetch {
-    /// Serves a fetch for [`FetchFor::Kept`], whose field is `slot`. The checkpoint is pinned only
-    /// during this call, so a stalled subscriber holds none.
+    /// Serves a [`FetchFor::Kept`] fetch from the checkpoint. Pass the `slot` of that variant.
+    ///
+    /// The checkpoint is pinned only during this call, so a stalled subscriber holds no pin.
     pub fn read_kept(&self, store: &CheckpointStore, slot: u32) -> Fetched {
         Fetched::Kept(read_kept(store, (self.range.start, slot), self.bytes_max))
     }
@@ -113,8 +116,9 @@ pub enum FetchFor {
     Engine(u64),
     /// A subscriber that lags behind the batches cached in memory.
     Subscription(SubscriptionId),
-    /// A subscriber that lags behind the log. It has the frames up to this slot of the first index
-    /// in the range. Answer with [`Fetch::read_kept`].
+    /// A subscriber whose next frames are trimmed from the log, but may be in the checkpoint. The
+    /// number is the last slot that it has received of the first batch in the range. Answer with
+    /// [`Fetch::read_kept`].
     Kept(SubscriptionId, u32),
 }
 

@@ -148,7 +148,7 @@ impl EngineLoop {
         self.engine.forwarded_by(batch, node);
     }
 
-    /// Returns whether [`Engine::request_snapshot`] succeeds.
+    /// Calls [`Engine::request_snapshot`], and returns whether the engine has accepted.
     pub(crate) fn request_snapshot(&mut self) -> bool {
         self.engine.request_snapshot().is_ok()
     }

@@ -103,8 +103,10 @@ fn panicked(panic: &CaughtPanic) -> HandOverError {
 }
 
 impl HandOver {
-    /// Begins the next epoch of `state`, for a group of `node` alone. Even if batches are
-    /// `missing`, those up to `decided` are known to be decided.
+    /// Begins the next epoch of `state`, in a group whose only member is `node`.
+    ///
+    /// `missing` is set if this node may lack batches that the old group has decided. `decided` is
+    /// the index up to which its own batches are known to be decided.
     pub(crate) fn new(
         mut state: GroupState,
         node: NodeId,

@@ -1,14 +1,18 @@
 //! Keeps the accepted frames of a group in its checkpoint, until the program releases them.
 //!
+//! A stateless group has no state from which a subscriber could catch up. The kept frames let a
+//! subscriber read on after the log is trimmed. A frame's *place* is its batch index and slot.
+//!
 //! ```text
 //!   released    page     page     open page
 //!   ........|--------|--------|-----          frames, in the order of their places
 //!           ^ after                           the checkpoint has every frame after this place
 //! ```
 //!
-//! Each [page](page) is one of the host's pairs, and its key ends with the place of its last frame.
-//! Memory holds only the pages that have changed since the last checkpoint, and 24 bytes for each
-//! of the others. The pages depend only on the log, so all nodes have equal checkpoints.
+//! Frames are stored in [pages](page). Each page is one key-value pair in the host's part of the
+//! checkpoint, and its key ends with the place of its last frame. Memory holds only the pages that
+//! have changed since the last checkpoint, and 24 bytes for each other page. The pages depend only
+//! on the log, so all nodes have equal checkpoints.
 
 mod page;
 pub(crate) mod reader;
@@ -27,13 +31,13 @@ pub(crate) use self::page::{KeptFrame, PAGE_KEY, Place};
 /// The key of the [`Marker`]. It is stored, so it must not change.
 pub(crate) const MARKER_KEY: u8 = b'k';
 
-/// Says where the kept frames begin.
+/// The checkpoint record that says where the kept frames begin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Marker {
-    /// The last frame that is not kept; zeros if all are.
+    /// The place of the last frame that is not kept, or zeros if all frames are kept.
     pub(crate) after: Place,
-    /// The newest release. The program has a copy of its store there, so this position stays a
-    /// valid cursor after a restore.
+    /// The position of the newest release. The program has saved its own data up to there, so this
+    /// position stays a valid cursor even after a restore.
     pub(crate) released: Option<Position>,
 }
 
@@ -43,10 +47,12 @@ pub(crate) struct KeptFrames {
     /// The last place and the size of each full page.
     full: VecDeque<(Place, u64)>,
     full_bytes: u64,
+    /// The newest page, to which frames are appended.
     open: Option<OpenPage>,
     /// Whether a checkpoint has the open page as it is now.
     is_open_stored: bool,
-    /// The pages that the next checkpoint writes or removes, apart from the open one.
+    /// The pages that the next checkpoint writes (`Some`) or removes (`None`), by their last place.
+    /// The current open page is not included.
     changes: BTreeMap<Place, Option<Bytes>>,
 }
 
@@ -56,7 +62,8 @@ impl KeptFrames {
         Self { marker: Marker { after, released: None }, ..Self::default() }
     }
 
-    /// Returns a value that answers questions while a job has this one.
+    /// Returns a placeholder for the time in which a job owns the real value. It reports the same
+    /// marker and size, but has no pages.
     pub(crate) fn stand_in(&self) -> Self {
         Self { marker: self.marker, full_bytes: self.bytes(), ..Self::default() }
     }
@@ -73,7 +80,7 @@ impl KeptFrames {
         };
         let (last, was_stored) = (open.last(), std::mem::take(&mut self.is_open_stored));
         match open.push(place, frame) {
-            // The page has a new key.
+            // The key of a page names its last frame, so the copy under the old key is obsolete.
             None if was_stored => drop(self.changes.insert(last, None)),
             None => {}
             Some(full) => {

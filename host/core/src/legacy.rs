@@ -1,7 +1,9 @@
-//! The rules of the protocol versions before the newest, as functions of the version.
+//! How older protocol versions behave differently. Each function returns whether its statement
+//! holds for the given version.
 //!
-//! This node proposes no batch below version 6, but replays them from logs and backups, and follows
-//! an older proposer until the group rises. Hashes depend on these rules, so they must not change.
+//! This node proposes no batch below version 6. It still replays older batches from logs and
+//! backups, and follows an older proposer until the group upgrades. Hashes depend on these rules,
+//! so they must not change.
 
 use quorate_driver_api::ProtocolVersion;
 
@@ -14,7 +16,8 @@ pub(crate) fn hashes_in_full(protocol: ProtocolVersion) -> bool {
     protocol < ProtocolVersion::V2
 }
 
-/// Replicated types exist, but a checkpoint may not mark their void frames.
+/// Replicated types exist, but a checkpoint may not record which frames were *void*, that is,
+/// hidden from subscribers, as refused commands are.
 #[inline]
 pub(crate) fn may_lack_void_marks(protocol: ProtocolVersion) -> bool {
     protocol == ProtocolVersion::V4
@@ -38,7 +41,7 @@ pub(crate) fn lacks_history_id(protocol: ProtocolVersion) -> bool {
     protocol < ProtocolVersion::V6
 }
 
-/// A member may forward requests without a tag.
+/// A member may forward requests without the tag that identifies its cluster.
 #[inline]
 pub(crate) fn lacks_request_tags(protocol: ProtocolVersion) -> bool {
     protocol < ProtocolVersion::V6
@@ -56,7 +59,7 @@ pub(crate) fn has_long_signed_opens(protocol: ProtocolVersion) -> bool {
     protocol < ProtocolVersion::V6
 }
 
-/// Checkpoints have no frames, and a release is an ordinary frame.
+/// Checkpoints keep no frames for subscribers, and a release is treated as an ordinary frame.
 #[inline]
 pub(crate) fn lacks_kept_frames(protocol: ProtocolVersion) -> bool {
     protocol < ProtocolVersion::V7

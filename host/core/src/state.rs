@@ -81,7 +81,8 @@ pub(crate) struct GroupState {
     /// The index and slot of the last accepted frame; zeros before the first.
     accepted: (Index, u32),
     keeps_frames: bool,
-    /// `None` until the group keeps frames.
+    /// The accepted frames that checkpoints keep for subscribers. `None` unless the state machine
+    /// asks for that, and the protocol version supports it.
     kept: Option<Box<KeptFrames>>,
     /// Slots of retained batches whose frames were not accepted in that slot. Subscribers that read
     /// the log omit them, and so see each accepted frame once. Most batches have none. Like log
@@ -165,7 +166,7 @@ pub(crate) fn checkpoint_protocol(metadata: &[u8]) -> Result<ProtocolVersion, Re
     Ok(decode_metadata(metadata)?.0)
 }
 
-/// Returns the place of the last frame that a checkpoint with this metadata covers.
+/// Returns the index and slot of the last accepted frame in the checkpoint with this `metadata`.
 pub(crate) fn checkpoint_accepted(metadata: &[u8]) -> Result<Place, RestoreError> {
     Ok(decode_metadata(metadata)?.1.accepted)
 }
@@ -485,9 +486,10 @@ impl GroupState {
     /// This ensures that no position is reused, even if other nodes continue the old epoch. It also
     /// ensures that a joining node receives a checkpoint that records the new epoch.
     ///
-    /// `shared` is the last index up to which the other members have decided the same history as
-    /// this node, unless they all have. Later cursors of the ending epoch are then invalid, and so
-    /// are all others unless the machine keeps frames.
+    /// `shared` is `None` if this node has the whole history of the ending epoch. Otherwise it is
+    /// the last index up to which the old members are known to share this node's history. Cursors
+    /// of the ending epoch beyond that index become invalid. If the state machine keeps no frames,
+    /// all cursors of that epoch do.
     ///
     /// # Panics
     ///
@@ -509,8 +511,10 @@ impl GroupState {
         self.trim(index + 1);
     }
 
-    /// Returns the place of a cursor that is not ahead of this state, or `None` if its owner may
-    /// have seen frames that this history lacks.
+    /// Returns the index and slot of the cursor `asked`, which must not be ahead of this state.
+    ///
+    /// Returns `None` if the subscriber may have seen frames that this history lacks, for example
+    /// frames that a restore has discarded.
     pub(crate) fn place_of(&self, asked: Position) -> Option<Place> {
         let is_shared = |(epoch, end): &(u32, Index)| *epoch == asked.epoch && asked.index < *end;
         let is_known = asked.epoch == self.epoch
@@ -519,8 +523,8 @@ impl GroupState {
         is_known.then_some((asked.index, asked.slot))
     }
 
-    /// Returns the position of a place in any epoch. A place that is no valid cursor in its own
-    /// epoch counts as part of the next one.
+    /// Converts an index and slot to a position, by finding the epoch that contains it. If an ended
+    /// epoch no longer accepts a cursor at that index, the position names the next epoch.
     pub(crate) fn position_at(&self, (index, slot): Place) -> Position {
         let ended = self.ended_epochs().iter().find(|(_, end)| index < *end);
         Position { epoch: ended.map_or(self.epoch, |it| it.0), ..self.position_of(index, slot) }
@@ -544,7 +548,7 @@ impl GroupState {
         }
     }
 
-    /// Returns whether the frame's session has room for it.
+    /// Returns whether the frame's session has capacity for it.
     pub(crate) fn session_has_capacity(&self, frame: &Frame) -> bool {
         self.sessions.has_capacity(frame)
     }
@@ -705,7 +709,8 @@ impl GroupState {
     /// local hash at that index is not retained, which happens only just after a restore.
     pub(crate) fn check_witness(&mut self, witness: &HistoryHash) -> bool {
         match self.history.at(witness.index) {
-            // Such a match proves only that this node agrees with the proposer.
+            // In old protocol versions, a matching hash proves only that this node agrees with the
+            // proposer, so `witnessed` does not advance.
             Some(hash) if hash == witness.history && legacy::lacks_confirmation(self.protocol) => {}
             Some(hash) if hash == witness.history => {
                 self.witnessed = self.witnessed.max(witness.index)

@@ -21,7 +21,7 @@ pub(crate) struct Status {
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
     pub(crate) driver: &'static str,
-    /// The proposer at the end of the last turn. The reported leader is that of `engine`.
+    /// The proposer at the end of the last turn. The status reports the leader in `engine` instead.
     proposer: Option<NodeId>,
     /// The cached engine status, when it was read, and whether it may be stale.
     engine: EngineStatus,
@@ -50,7 +50,7 @@ impl Status {
             node,
             driver,
             proposer: None,
-            // The first refresh reports the leader.
+            // Start without a leader, so that the first refresh reports the leader as a change.
             engine: EngineStatus { proposer: None, ..engine },
             member_data: BTreeMap::new(),
             voting: None,

@@ -100,7 +100,7 @@ impl Stores {
         Self::open_all(opened, path, config, machines, LogNeeded::Whole)
     }
 
-    /// Opens the stores and the databases even if the log is short, damaged or missing.
+    /// Opens the stores and the databases even if the log is short, corrupt or missing.
     /// The node may then have forgotten votes, so it must continue in a new timeline.
     ///
     /// # Errors

@@ -51,7 +51,8 @@ enum SubscriberState {
     Advanced,
     /// The subscriber has handled all delivered chunks.
     Ready,
-    /// Like `Ready`, but the log no longer has the next frames.
+    /// Like `Ready`, but the next frames are trimmed from the log, and must be read from the
+    /// checkpoint.
     Behind,
     /// A chunk is being handled.
     Handling,
@@ -298,7 +299,8 @@ impl Subscriptions {
                 subscriber.state = SubscriberState::Behind;
             }
             Fetched::Entries(_) | Fetched::Trimmed(_) => end = Some(retained.end_as_compacted()),
-            // The snapshot is on the disk, and not yet in the state.
+            // The read has found a snapshot that is already on disk, but not yet restored into the
+            // state.
             Fetched::Kept(Ok(read)) if read.checkpoint > applied => {
                 subscriber.state = SubscriberState::AwaitingSnapshot;
             }
@@ -310,7 +312,7 @@ impl Subscriptions {
             Fetched::Kept(Ok(_)) if retained.awaits_snapshot() => {
                 subscriber.state = SubscriberState::AwaitingSnapshot;
             }
-            // A newer checkpoint was stored during the read.
+            // A newer checkpoint was stored during the read, so the subscriber tries again.
             Fetched::Kept(Ok(read)) if read.checkpoint < retained.checkpoint => {}
             Fetched::Kept(Ok(_)) => end = Some(retained.end_as_compacted()),
             Fetched::Kept(Err(error)) => {
@@ -370,7 +372,8 @@ impl Subscriber {
         Some(Chunk { subscription: id, frames, reached })
     }
 
-    /// Returns the chunk for the kept frames between the cursor and `reached`.
+    /// Returns a chunk with the `kept` frames that are in the subscriber's scope, and advances the
+    /// cursor to `reached`.
     fn take_kept(
         &mut self,
         id: SubscriptionId,

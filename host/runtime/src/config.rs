@@ -32,10 +32,11 @@ pub struct HostConfig {
     pub protocol_max: ProtocolVersion,
     /// Whether to create a missing or empty data directory. If not, opening it fails.
     pub create_if_missing: bool,
-    /// The overrides for a changed program, between commas. The file `CONSENT` in the data
-    /// directory may have further ones.
+    /// Comma-separated override ids, which let a new build start although it may lose stored data.
+    /// The file `CONSENT` in the data directory may list more.
     pub consent: String,
-    /// A text that changes when the operating system restarts, and so loses unflushed writes.
+    /// An id of the current boot of the operating system. A different id at the next start shows
+    /// that unflushed writes may be lost.
     pub boot: String,
     /// Whether callers, the log thread and the runtime may run the node's rounds, which saves
     /// thread switches. With `false`, or if the state machine
@@ -63,19 +64,20 @@ pub struct HostConfig {
     /// How much log to keep for subscribers.
     pub retain: Retain,
     /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
-    /// and refuses writes. The log that it keeps for peers and backups yields in either case.
+    /// and refuses writes. The log that it keeps for peers and backups is trimmed in either case.
     pub trim_on_low_space: bool,
     /// How far the log time of another proposer's batch may run ahead of this node's estimate.
     pub log_time_drift_max: Duration,
     /// Settings for the log.
     pub log: LogConfig,
-    /// The pause between two scrubs, which read all files to find damage early. Zero disables
+    /// The pause between two scrubs, which read all files to find corruption early. Zero disables
     /// scrubs.
     pub scrub_interval: Duration,
     /// The size of the checkpoint page cache in bytes. A larger cache speeds up checkpoints of
     /// scattered changes.
     pub checkpoint_cache_bytes: usize,
-    /// Decides whether a group without stored data may found a cluster. With `None`, it may.
+    /// Decides whether a group without stored data may create a new cluster. With `None`, it always
+    /// may.
     pub founder: Option<Founder>,
     /// Overrides the disk of a durable node, for example to inject faults or count writes. With
     /// `None`, the files are in the node's data directory.

@@ -1,4 +1,4 @@
-//! The files of a running node: their space, their damage, and the programs that may use them.
+//! The files of a running node: their space, their corruption, and the programs that may use them.
 
 pub(crate) mod build_id;
 pub(crate) mod damage;

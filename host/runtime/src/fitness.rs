@@ -1,4 +1,7 @@
-//! The one owner of what a node does about full and slow disks, its own and those of its peers.
+//! Decides how a node reacts to full and slow disks, both its own and those of its peers.
+//!
+//! A *shortage* is a lack of disk space. A *trouble* is any `DiskCondition` that a node reports to
+//! its peers. The policy turns these inputs into a `Verdict`:
 //!
 //! ```text
 //!   room: the node's shortage -------+                  +--> cores: take, hold or refuse writes
@@ -21,17 +24,18 @@ use self::flushes::Flushes;
 use self::policy::{Facts, Peer};
 pub(crate) use self::policy::{LogSpeed, Shortage, Verdict};
 
-/// How often a node decides while it waits for its disk, or while anything is in trouble.
+/// How often the policy runs while the node waits for its disk, or the last verdict shows a
+/// problem.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A longer time between two rounds means that the process did not run.
+/// A longer gap between two rounds counts as a pause of the process, not as a slow disk.
 const PAUSED_AFTER: Duration = CHECK_INTERVAL.saturating_mul(2);
 
-/// A node repeats its troubles with each heartbeat. They count for this long.
+/// How long a peer's report of a disk problem stays valid. The peer repeats it with each heartbeat.
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 
-/// A node stays out of space until it has had room for this long. Near the end of a volume, each
-/// checkpoint moves the estimates across the limit, or back.
+/// A node reports that it is out of space until it has had enough space for this long. On a nearly
+/// full volume, the status would otherwise flap with each checkpoint.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Collects the inputs of the [policy], and keeps its last verdict.
@@ -39,21 +43,22 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 pub(crate) struct Fitness {
     node: NodeId,
     pub(crate) stall_timeout: Duration,
-    /// The time of the last round, and how long the process has run until then. The other times
-    /// are on this second clock, which omits pauses.
+    /// When the last round began, on the node's clock.
     round_at: Duration,
+    /// How long the process has run, without pauses. All times below use this clock.
     pub(crate) now: Duration,
     due_at: Duration,
     pub(crate) flushes: Flushes,
-    /// The node's own shortage, and when it began.
+    /// The node's own lack of disk space, and when it began.
     shortage: Option<(Shortage, Duration)>,
-    /// Since when the node takes no ordinary writes.
+    /// When the node stopped taking ordinary writes.
     full_since: Option<Duration>,
     out_of_space_until: Duration,
-    /// When each running install of a snapshot began, by group, and when the last one ended.
+    /// When each running snapshot install began, by group.
     installs: BTreeMap<usize, Duration>,
+    /// When the last snapshot install ended.
     snapshot_at: Duration,
-    /// The troubles that peers have reported, each with its sender and time.
+    /// The disk problems that peers have reported, each with its sender and time of arrival.
     reports: Vec<(NodeId, DiskCondition, Duration)>,
     /// The peers that this node sees lagging.
     behind: BTreeSet<NodeId>,
@@ -80,7 +85,7 @@ impl Fitness {
         }
     }
 
-    /// Advances [`now`](Self::now).
+    /// Advances [`now`](Self::now) by the time since the last round, unless that gap was a pause.
     #[inline]
     pub(crate) fn begin_round(&mut self, now: Duration) {
         let passed = now.saturating_sub(std::mem::replace(&mut self.round_at, now));
@@ -125,12 +130,13 @@ impl Fitness {
         self.reports.push((peer, trouble, self.now));
     }
 
-    /// Returns what the next heartbeat must report.
+    /// Returns the disk problems and lagging nodes that the next heartbeat must report.
     pub(crate) fn troubles(&self) -> impl Iterator<Item = DiskCondition> {
         let shortage = Some(self.verdict.own).filter(|it| *it != Shortage::None);
         let flushes = self.flushes.report(self.now).map(DiskCondition::Flushes);
         let stalled = self.flushes.is_stalled(self.now).then_some(DiskCondition::Stalled);
-        // The log goes on during an install, so the peers cannot see that nothing is applied.
+        // The log keeps accepting entries during a snapshot install, so the peers cannot see that
+        // this node applies nothing.
         let behind = (!self.installs.is_empty()).then_some(DiskCondition::Behind(self.node));
         let own = [shortage.map(DiskCondition::Shortage), flushes, stalled, behind];
         own.into_iter().flatten().chain(self.behind.iter().copied().map(DiskCondition::Behind))
@@ -140,14 +146,19 @@ impl Fitness {
         self.due_at <= self.now
     }
 
-    /// Returns when a round must run, so that a trouble shows and a pause does not.
+    /// Returns when the next round must run, or `None` if there is nothing to watch.
+    ///
+    /// Regular rounds detect a stalled flush in time, and keep a long wait from being mistaken for
+    /// a pause of the process.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let is_busy = self.verdict != Verdict::default() || self.flushes.needs_watching(self.now);
         is_busy.then(|| self.round_at + self.due_at.saturating_sub(self.now))
     }
 
-    /// Decides, and returns the previous verdict. `look` returns the peers that the node hears, and
-    /// those that it sees lagging. It is called only if any node has a trouble.
+    /// Runs the policy, stores the new verdict, and returns the previous one.
+    ///
+    /// `look` returns the peers that are alive, and the peers that this node sees lagging. It is
+    /// called only if some node has a disk problem.
     pub(crate) fn judge(
         &mut self,
         group: &GroupStatus,
@@ -156,7 +167,8 @@ impl Fitness {
         let (now, slow_log) = (self.now, self.flushes.slow_log(self.now));
         self.due_at = now + CHECK_INTERVAL;
         self.reports.retain(|(.., at)| now < *at + REPORT_LIFETIME);
-        // Two leaders would otherwise keep each other reporting who is behind.
+        // A report of lag does not count as a problem. Otherwise two leaders would keep triggering
+        // each other's lag reports after all disks have recovered.
         let is_troubled =
             |(_, it, _): &(_, DiskCondition, _)| !matches!(it, DiskCondition::Behind(_));
         let is_troubled =
@@ -188,7 +200,7 @@ impl Fitness {
         std::mem::replace(&mut self.verdict, verdict)
     }
 
-    /// Returns `None` if a group of the peer has stopped.
+    /// Combines all reports about the peer `node`. Returns `None` if one of its groups has stopped.
     fn peer(&self, node: NodeId) -> Option<Peer> {
         let mut peer = Peer { is_behind: self.behind.contains(&node), ..Peer::new(node) };
         for (from, trouble, _) in &self.reports {

@@ -121,7 +121,7 @@ impl<D: EngineDriver> Hosted<D> {
     /// The directory must have no data. It becomes usable only after the restored state has given
     /// the recorded history hashes. `machine` creates an empty state machine for a group.
     ///
-    /// `other_outcomes` is the consent of [`SwitchOptions::accept_other_outcomes`].
+    /// `other_outcomes` is the same override as [`SwitchOptions::accept_other_outcomes`].
     ///
     /// # Errors
     ///

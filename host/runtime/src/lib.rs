@@ -1,8 +1,8 @@
 //! The threads, channels and files around the host cores of a node.
 //!
-//! A core decides everything about its group. This crate decides what concerns the whole node: who
-//! gets the disk space, what to do about damaged files and slow disks, and whether an edited
-//! program may start.
+//! A core decides everything about its group. This crate decides what concerns the whole node: how
+//! to divide the disk space, what to do about corrupt files and slow disks, and whether a new build
+//! may start on the stored data.
 //!
 //! ```text
 //!   tasks: propose, read, subscribe          subscribers' tasks
@@ -20,7 +20,7 @@
 //! | `threads` | the inbox, the worker threads, and what passes between them |
 //! | `rounds` | the event loop, which runs the cores |
 //! | `peers` | messages and snapshots |
-//! | `disk` | the files of a running node: space, damage, edits |
+//! | `disk` | the files of a running node: space, corruption, code changes |
 //! | `offline` | work on the directory of a stopped node |
 //!
 //! 1. One thread at a time owns the cores, for a round. The others queue commands in the inbox.

@@ -46,8 +46,8 @@ impl Offline<'_> {
         )
     }
 
-    /// Gives new data its inventory, so that `verify` can vouch for it and for its copies. After a
-    /// failure, the first start does that.
+    /// Writes the inventory of a newly created data directory, so that `verify` can detect missing
+    /// files in it and in its copies. If this fails, the first start writes the inventory.
     pub(crate) fn record_inventory(&self) {
         let recorded = self.open(DataMode::Existing).and_then(|stores| {
             let Stores { directory, mut log, groups } = stores;

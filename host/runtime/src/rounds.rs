@@ -69,15 +69,16 @@ pub(crate) struct Rounds {
     pub(crate) runtime_time: Option<RuntimeTime>,
     pub(crate) files: Files,
     pub(crate) notes: Notes,
-    /// `None` without replicated types.
+    /// Checks received snapshots against this build's types. `None` without replicated types.
     pub(crate) edits: Option<Edits>,
-    /// `None` without replicated types, or without a disk.
+    /// Records a single node's results before their callers get an answer. `None` without
+    /// replicated types, or without a disk.
     pub(crate) results: Option<ResultsWriter>,
     /// None on a node that keeps no checkpoints.
     pub(crate) checkpoints: Option<Worker<CheckpointWork>>,
     pub(crate) close_deadline: CloseDeadline,
     pub(crate) fetches: Worker<FetchJob>,
-    /// Reads of damaged entries, each with the time of its next attempt, and its group.
+    /// Reads of corrupt entries, each with the time of its next attempt, and its group.
     pub(crate) postponed: VecDeque<(Duration, usize, Fetch)>,
     pub(crate) appliers: Appliers,
     pub(crate) held: HeldCalls,

@@ -178,7 +178,7 @@ impl Execution {
     }
 }
 
-/// What all steps after the opening of the files need.
+/// The values that all startup steps share once the files are open.
 struct Startup<'a> {
     driver: &'a dyn ConfiguredDriver,
     config: &'a HostConfig,
@@ -196,7 +196,7 @@ struct Startup<'a> {
 /// The recovered cores, and their checkpoint stores, by group.
 #[derive(Default)]
 struct Cores {
-    /// What [`Edits::prepare`] has returned for the groups with replicated types.
+    /// The results of [`Edits::prepare`], for each group with replicated types.
     prepared: Vec<(Found, ResultsFile)>,
     stores: Vec<Arc<CheckpointStore>>,
     slots: Vec<GroupSlot>,
@@ -210,11 +210,11 @@ struct Groups {
     /// Empty once the checkpoint thread owns the stores.
     stores: Vec<Arc<CheckpointStore>>,
     slots: Vec<GroupSlot>,
-    /// When the recovery has ended. All timers of the node start from this time.
+    /// When the recovery ended. All timers of the node start from this time.
     now: Duration,
 }
 
-/// What the rounds keep of the data directory.
+/// The parts of the data directory that the event loop owns.
 struct Storage {
     files: Files,
     notes: Notes,
@@ -222,7 +222,7 @@ struct Storage {
     room: Option<Room>,
 }
 
-/// The threads that work for the rounds.
+/// The background threads that do blocking work for the event loop.
 struct Workers {
     fetches: Worker<FetchJob>,
     watchdog: Arc<Watchdog>,
@@ -231,7 +231,7 @@ struct Workers {
     close_deadline: CloseDeadline,
 }
 
-/// What callers use of the parts that the threads own.
+/// The shared references through which API calls reach the running node.
 struct Handles {
     shared: Arc<Shared>,
     snapshots: Option<Arc<Snapshots>>,
@@ -243,7 +243,8 @@ struct Handles {
 }
 
 impl Startup<'_> {
-    /// A node in memory also needs checkpoints if it may have to send a snapshot, or keeps frames.
+    /// Returns whether the node stores checkpoints. Even a node in memory does if it may have to
+    /// send a snapshot, or keeps frames for subscribers.
     fn keeps_checkpoints(&self) -> bool {
         self.env.durability == Durability::Disk || self.env.transport.is_some() || self.keeps_frames
     }
@@ -302,7 +303,8 @@ impl Startup<'_> {
             core.checkpoint.stored = self.keeps_checkpoints();
             let core = driver.open(core, start, env.clock.now());
             drop(checkpoint);
-            // Only now have the pairs been compared with their digests.
+            // Restoring is the first step that checks the checkpoint against its digests. If it is
+            // corrupt, mark the directory, so that the next start examines all files.
             if matches!(core, Err(OpenError::Restore(_))) && stored.checkpoints.verify().is_err() {
                 marker::write(&*directory.root(), &[]);
             }
@@ -318,7 +320,7 @@ impl Startup<'_> {
         Ok(cores)
     }
 
-    /// Turns on what only the core of a running node does.
+    /// Enables the features that a running node needs and offline work does not, such as jobs.
     fn enable(&self, core: &mut HostCore<Waiters>, group: GroupId, note: Note, notes: &Notes) {
         let tag_at = &|index| self.reader.tag(group, index);
         core.set_retained_log(RetainedLog { tag_at, may_be_outdated: self.may_be_outdated });
@@ -381,7 +383,7 @@ impl Startup<'_> {
             self.has_databases,
             lacking,
         );
-        // The log must know its limit before it makes a spare.
+        // The log must know its size limit before it preallocates a spare segment.
         let demands = slots.iter_mut().map(|slot| slot.core.space_demand(*now));
         let space = room.decide(*now, demands, &BTreeSet::new(), false);
         shared.status_cache().metrics.space = space;
@@ -409,7 +411,7 @@ impl Startup<'_> {
         Scrubbing::start(self.runtime.clone(), scrub, groups.now)
     }
 
-    /// Starts the workers, the network and the rounds, and returns the node in front of them.
+    /// Starts the workers, the network and the event loop, and returns the node's API handle.
     fn launch(
         self,
         mut groups: Groups,
@@ -582,7 +584,7 @@ impl Startup<'_> {
             groups: config.all_groups(),
             routing,
             shared,
-            // The pairs of an export mean nothing to a reader.
+            // A database's checkpoint holds an opaque export, so readers cannot pin it.
             checkpoints: if has_databases { Vec::new() } else { checkpoints },
             transport: env.transport,
             snapshots,
@@ -597,7 +599,8 @@ impl Startup<'_> {
     }
 }
 
-/// Returns the frames of the entries after `index`. No node applies a batch that it cannot decode.
+/// Returns the frames of the entries after `index`. Skips a batch that cannot be decoded, because
+/// no node applies it.
 fn frames_after(index: Index, entries: &[Entry]) -> impl Iterator<Item = Frame> {
     let decode = move |entry: &Entry| match &entry.body {
         Body::Frames(bytes) if entry.index > index => DecodedBatch::decode(bytes).ok(),

@@ -7,7 +7,7 @@
 //! checkpoint/  a file for each group
 //! database/    a directory for each group, if the state machine has databases of its own
 //! inventory/   what must exist, so that a loss is noticed
-//! damaged-N/   files that were set aside because of damage
+//! damaged-N/   files that were set aside because of corruption
 //! kept-log-N/  a copy from before an override
 //! ```
 //!
@@ -82,7 +82,7 @@ pub struct DataDir {
     /// The inventory's watermark: the last log block known to be durable. It is read before the
     /// log, because a running node may raise it meanwhile.
     watermark: Option<u64>,
-    /// The damage because of which only a part of the log was opened.
+    /// Describes the corruption, if only the intact part of the log was opened.
     log_damage: Option<String>,
     // Dropped before the lock, so that no file is still writable when another node locks.
     _fence: Option<Fence>,

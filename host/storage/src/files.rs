@@ -19,11 +19,11 @@ pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     })
 }
 
-/// Makes the names in a directory durable.
+/// Flushes a directory, so that files created, renamed or removed in it survive a crash.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Unsupported`] if the file system has no such flush.
+/// [`ErrorKind::Unsupported`] if the file system cannot flush directories.
 pub fn flush(directory: &File) -> io::Result<()> {
     directory.sync_all().map_err(|error| match error.kind() {
         ErrorKind::InvalidInput | ErrorKind::Unsupported => io::Error::new(
@@ -35,8 +35,8 @@ pub fn flush(directory: &File) -> io::Result<()> {
     })
 }
 
-/// Like [`flush`], for a copy of the data. On a file system that has no such flush, the names are
-/// as durable as it makes them.
+/// Like [`flush`], but succeeds if the file system cannot flush directories. Use it for copies such
+/// as backups, which may be on any file system.
 ///
 /// # Errors
 ///

@@ -11,7 +11,7 @@
 //!    without updating the inventory. They first remove the guard file, because it looks like a
 //!    leftover of a driver switch.
 //! 2. A write prepares all its files under temporary names before it renames one. If copies differ
-//!    while a temporary file exists, a write was interrupted, and they are not damaged.
+//!    while a temporary file exists, a write was interrupted, and they are not corrupt.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -145,7 +145,7 @@ impl Inventory {
         bytes.map(u64::from_le_bytes).ok_or_else(|| no_copy(WATERMARK))
     }
 
-    /// Opens the copies of the watermark. Each lies in one sector, so it can change in place.
+    /// Opens the copies of the watermark. Each fits in one sector, so it can change in place.
     pub(crate) fn watermark_files(&self) -> io::Result<[Box<dyn DiskFile>; 2]> {
         let [first, second] = paths(WATERMARK).map(|it| self.root.open(&it, OpenMode::Write));
         Ok([first?, second?])
@@ -178,8 +178,8 @@ impl Inventory {
         };
         root.create_dir_all(INVENTORY_DIR)?;
         if let Err(error) = files.iter().zip([&encoded, &encoded, content]).try_for_each(prepare) {
-            // Remove the temporary files, or a check would mistake later damage for an interrupted
-            // write.
+            // Remove the temporary files, or a check would mistake later corruption for an
+            // interrupted write.
             files.iter().for_each(|path| drop(remove_if_exists(root, &temporary(path))));
             return Err(error);
         }
@@ -199,7 +199,7 @@ impl Inventory {
         Ok(small.chain([WATERMARK, COVERAGE].map(String::from)).collect())
     }
 
-    /// Compares the files of an item, and describes their damage.
+    /// Compares the files of an item, and describes their corruption.
     pub(crate) fn check(&self, name: &str, how: Check) -> io::Result<Option<String>> {
         let (_lock, files, is_uncached) = (self.lock(), files(name), how == Check::Scrub);
         let mut found = self.copies(name, is_uncached)?;

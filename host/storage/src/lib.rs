@@ -1,7 +1,7 @@
 //! A durable segmented log shared by all groups, checkpoints, and the `Disk` abstraction.
 //!
 //! ```text
-//!             DataDir                 ownership: LOCK, MANIFEST; damage: Inventory, Scrubber
+//!             DataDir                 ownership: LOCK, MANIFEST; corruption: Inventory, Scrubber
 //!            /       \
 //!   Log, LogReader   CheckpointStore
 //!            \       /

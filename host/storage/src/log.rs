@@ -86,7 +86,7 @@ const RESERVED_BYTES: u64 = 2 * SECTOR as u64;
 pub enum Health {
     /// The log accepts writes.
     Ok,
-    /// The disk or the [`LogLimit`] has no room for another segment. The reserve is for votes,
+    /// The disk or the [`LogLimit`] does not allow another segment. The reserve is for votes,
     /// states and trims, so proposals must be refused. The log recovers when [`Log::maintain`]
     /// finds space.
     ///
@@ -902,7 +902,7 @@ impl Log {
             durable.extend(self.commit()?);
         }
         if !self.ends_closed {
-            // Every other block leaves room for this one.
+            // Every other block leaves space for this one.
             self.begin_block(BLOCK_HEADER);
             self.write_block(BlockKind::Close, Vec::new(), 0)?;
             self.sync_block()?;

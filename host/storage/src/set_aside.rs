@@ -1,4 +1,5 @@
-//! The directories `damaged-N`, which keep the files that a node no longer uses because of damage.
+//! The directories `damaged-N`, which keep the files that a node no longer uses because of
+//! corruption.
 
 use std::io;
 use std::sync::Arc;

@@ -74,7 +74,7 @@ impl AdminRequests {
     /// Creates an empty table. `seed` keeps its tickets distinct from those used before a restart,
     /// which a leader may still remember.
     pub(super) const fn new(seed: u64) -> Self {
-        // Skip `INTERNAL_TICKET`, and leave room to count up.
+        // Skip `INTERNAL_TICKET`, and leave headroom to count up.
         Self {
             next_ticket: RequestTag::strip(seed ^ seed >> 32) / 2 + 1,
             local: BTreeMap::new(),

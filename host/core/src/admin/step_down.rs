@@ -1,4 +1,4 @@
-//! Decides when a leader that is unfit steps down: its disk is full, damaged or hanging.
+//! Decides when a leader that is unfit steps down: its disk is full, corrupt or hanging.
 //!
 //! If all nodes are unfit, constant elections would block reads too. A node therefore stays leader
 //! longer each time it is elected again.

@@ -45,7 +45,8 @@ impl Admission {
         agreed: ProtocolVersion,
     ) -> Result<(), ProposeError> {
         self.check_limits(frames, load, self.config.bytes_in_flight_max)?;
-        // The state machine never sees these frames, so their payload would be lost.
+        // The host itself handles the frames that open or close a session. The state machine never
+        // sees them, so their payload would be lost.
         let mut session_frames = frames.iter().filter(|it| it.frame.role() != FrameRole::Mutation);
         if let Some(HashedFrame { frame, .. }) =
             session_frames.find(|it| !it.frame.payload.is_empty())

@@ -27,7 +27,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long to wait for an answer before issuing another request. Some engines drop requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Two clocks differ by less than this, unless the machine was suspended.
+/// The reported suspension time must grow by more than this to count as a new suspension of the
+/// computer. Smaller changes are noise between two clocks.
 const SUSPENSION_MIN: Duration = Duration::from_millis(100);
 
 /// Maximum number of outstanding requests. Answers to older ones are ignored.
@@ -46,8 +47,9 @@ pub(crate) struct Reads {
     last_id: u64,
     /// When the newest served request was issued.
     fresh_at: Option<Now>,
-    /// For how long the machine has been suspended in all, and when the last time was noticed.
+    /// The total time for which the computer has been suspended.
     suspended: Duration,
+    /// When the latest suspension was noticed. Earlier requests do not prove freshness.
     resumed_at: Option<Now>,
     count: usize,
     /// A lower bound on all deadlines, recomputed only when reached.
@@ -65,7 +67,7 @@ impl Reads {
     /// Creates an empty table. `seed` keeps its ids distinct from those used before a restart,
     /// whose answers may still arrive.
     pub(crate) fn new(seed: u64) -> Self {
-        // Fibonacci hashing moves consecutive seeds far apart. The shift leaves room to count.
+        // Fibonacci hashing moves consecutive seeds far apart. The shift leaves headroom to count.
         Self { last_id: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2, ..Self::default() }
     }
 
@@ -87,8 +89,10 @@ impl Reads {
         fresh_at.is_some_and(|at| now.saturating_sub(at) <= bound)
     }
 
-    /// Takes the total time of suspension, which `now` omits. If that has grown, the age of every
-    /// earlier request is unknown.
+    /// Records the `total` time for which the computer has been suspended.
+    ///
+    /// The clock behind `now` stops during a suspension, so earlier read index requests look newer
+    /// than they are. If `total` has grown, `is_fresh` ignores those requests.
     pub(crate) fn set_suspended(&mut self, now: Now, total: Duration) {
         if total > self.suspended + SUSPENSION_MIN {
             (self.suspended, self.resumed_at) = (total, Some(now));

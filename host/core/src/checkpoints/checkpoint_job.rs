@@ -1,4 +1,4 @@
-//! A checkpoint on its way to the shell.
+//! A checkpoint that the core has prepared, and that the shell must write to disk.
 
 use bytes::Bytes;
 use quorate_driver_api::StateHash;
@@ -11,7 +11,7 @@ use quorate_storage::{CheckpointMeta, CheckpointWrite, Index};
 pub struct CheckpointJob {
     /// The last index in the checkpoint.
     pub index: Index,
-    /// The engine's mark that was delivered with that index.
+    /// The engine's own data as of `index`, such as Raft's term and members.
     pub mark: Bytes,
     /// Hash of the history up to `index`.
     pub state: StateHash,
@@ -21,12 +21,13 @@ pub struct CheckpointJob {
     pub own: Vec<u8>,
     /// The state machine's changes since the last checkpoint.
     pub machine: CheckpointPairs,
-    /// The changes of the session table and the kept frames since the last checkpoint.
+    /// The changes to the session table and to the frames kept for subscribers, since the last
+    /// checkpoint.
     pub host: CheckpointPairs,
-    /// The export of a database that belongs to this checkpoint.
+    /// The exported content of the database, if this checkpoint includes it.
     pub export: Option<Export>,
-    /// Check this after reading the pairs. If it has failed, keep the pairs for the next
-    /// checkpoint, and call `HostCore::checkpoint_rejected`.
+    /// Reports whether `machine` is fit to store. Check it after reading the pairs. If it has
+    /// failed, keep the pairs for the next checkpoint, and call `HostCore::checkpoint_rejected`.
     pub review: Option<Review>,
 }
 

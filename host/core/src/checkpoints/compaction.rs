@@ -16,11 +16,12 @@
 //! 3. An idle group has a checkpoint at its last index. That one, and those by log time, wait
 //!    longer unless they are [worth](Worth) their cost.
 //! 4. A requested checkpoint is at an index of its own. It moves none of the boundaries.
-//! 5. An *eager* schedule takes one soon after the group falls idle, so that an edited program has
-//!    no old command to replay.
-//! 6. Kept frames wait in memory for the next checkpoint. A group that has too many of them applies
-//!    batches only slowly until the running checkpoint is stored. It never stops, because that
-//!    checkpoint may wait for the space that a release frees.
+//! 5. An *eager* schedule takes a checkpoint soon after the group falls idle, so that a new build
+//!    has no old command to replay.
+//! 6. A group that keeps frames for subscribers buffers them in memory until the next checkpoint.
+//!    If too many pile up during a checkpoint, the group applies batches slowly until that
+//!    checkpoint is stored. It never stops, because the checkpoint may need the disk space that a
+//!    later release of frames frees.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -73,19 +74,20 @@ const EAGER_DIVISOR: u32 = 120;
 /// It also waits for this many times the duration of the last checkpoint, which bounds its cost.
 const EAGER_PAUSE_FACTOR: u32 = 50;
 
-/// During a checkpoint, a group that keeps frames applies this much at full speed, or the policy's
-/// step if that is more. It applies the rest at the rate that follows, which any disk can store.
+/// While a checkpoint is being stored, a group that keeps frames applies this many bytes at full
+/// speed, or `CheckpointPolicy::log_bytes` if that is more.
 const UNSTORED_BYTES_MIN: u64 = 32 << 20;
+/// The rate at which the group applies further bytes. Even a slow disk can store that much.
 const THROTTLED_BYTES_PER_MS: u64 = 8 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Compaction {
     policy: CheckpointPolicy,
-    /// The weight after which a running checkpoint slows the group down.
+    /// How much log weight the group may apply during a checkpoint before it is throttled.
     throttled_after: u64,
     /// The largest step that the size of the state can cause.
     log_bytes_max: u64,
-    /// A smaller step for the next checkpoint, because the disk has no room for more log.
+    /// A shorter distance to the next checkpoint, because the disk has no space for more log.
     hurried_step: u64,
     worth: Worth,
     retain: Retain,
@@ -253,15 +255,18 @@ impl Compaction {
         }
     }
 
-    /// Neither defers checkpoints nor lets their distance grow with the state. Kept frames wait in
-    /// memory for the next checkpoint, whose cost does not depend on the earlier ones.
+    /// Adapts the schedule to a group that keeps frames in its checkpoints.
+    ///
+    /// The frames stay in memory until the next checkpoint, whose cost does not depend on the
+    /// frames stored earlier. So checkpoints are never deferred, and their distance does not grow
+    /// with the state.
     pub(crate) fn keep_frames(&mut self) {
         self.throttled_after = self.policy.log_bytes.max(UNSTORED_BYTES_MIN);
         self.worth = Worth::new(u64::MAX, self.state_bytes());
         (self.worth.ignores_cost, self.log_bytes_max) = (true, 0);
     }
 
-    /// Returns when the next batch may be applied, if that is after `now`.
+    /// Returns when the next batch may be applied, or `None` if the group is not throttled.
     #[inline]
     pub(crate) fn throttled_until(&self, now: Now) -> Option<Now> {
         let excess = self.weight_since.checked_sub(self.throttled_after)?;

@@ -12,7 +12,8 @@ pub struct SpaceDemand {
     pub applied: Index,
     /// Whether the log between the two has no frames.
     pub is_unchanged: bool,
-    /// The log from this index on is [retained](crate::Retain). It may lie beyond the log.
+    /// The log from this index on is [retained](crate::Retain). The index may be past the log's
+    /// end.
     pub retained_from: Index,
     /// The engine keeps the log below this index only for its peers.
     pub peers_below: Index,

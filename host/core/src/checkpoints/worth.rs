@@ -15,7 +15,8 @@ pub(super) struct Worth {
     stored_bytes: u64,
     state_bytes: u64,
     is_earned: bool,
-    /// Whether the changes wait in memory, so that no checkpoint may be put off for its cost.
+    /// Whether checkpoints are never deferred for their cost. A group that keeps frames sets this,
+    /// because those frames fill memory until the next checkpoint.
     pub(super) ignores_cost: bool,
 }
 
@@ -54,7 +55,7 @@ impl Worth {
             return 0;
         }
         let scattered = weight.saturating_mul(COST_PER_WEIGHT);
-        // A machine that does not tell its size has the size 0.
+        // A state machine that does not report its size has the size 0.
         if self.state_bytes == 0 { scattered } else { scattered.min(self.state_bytes) }
     }
 

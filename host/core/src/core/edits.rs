@@ -28,24 +28,31 @@ impl<C: Responders> HostCore<C> {
         self.state.departure.first.as_ref()
     }
 
-    /// Returns the application, if the machine has one.
+    /// Returns the replicated types of the state machine, if it has any.
     pub fn application(&mut self) -> Option<&dyn Application> {
         Some(self.state.application()?)
     }
 
-    /// Returns the application if it has restored a snapshot since the last call. Judge its edits
-    /// before the next turn.
+    /// Returns the application if it has restored a snapshot since the last call.
+    ///
+    /// Before the next turn, the shell must check that this build loses none of the fields in that
+    /// snapshot.
     pub fn newly_restored(&mut self) -> Option<&dyn Application> {
         std::mem::take(&mut self.is_newly_restored).then_some(())?;
         self.application()
     }
 
-    /// Sets how to replay the log, before the first turn. The shell must then
-    /// [take the results](Self::take_results) after each turn.
+    /// Sets which commands in the log this build may replay, and which results of the previous
+    /// build it adopts.
+    ///
+    /// Call this before the first turn. The shell must then [take the results](Self::take_results)
+    /// after each turn.
     pub fn set_past(&mut self, past: Past) {
-        // A checkpoint could have results that the replay has yet to replace or to refuse.
+        // A single node takes no checkpoint during the replay. It could store values that the
+        // previous build's results will replace, or that the replay will refuse.
         self.checkpoints.held_until = if self.is_alone() { past.end } else { 0 };
-        // Offline work stores no checkpoint before it hands the state over.
+        // `taken_at` waits for a checkpoint, so it stays unset in offline work, which stores none
+        // before it hands the state over.
         let taken = past.taken.as_ref().filter(|it| !it.values.is_empty());
         self.taken_at = taken.filter(|_| self.checkpoints.schedule.stores()).map(|it| it.index);
         self.checkpoints.schedule.request(self.taken_at.unwrap_or(0));
@@ -53,8 +60,10 @@ impl<C: Responders> HostCore<C> {
         self.state.recorder = Recorder { past: Some(past), checkpoint, recorded: Some(Index::MAX) };
     }
 
-    /// Returns the results that the shell must keep before it sends the answers of this turn, or
-    /// `Some(None)` if it must drop them, because the node is not alone.
+    /// Returns the pending update of the file in which a single node records its results.
+    ///
+    /// The shell must write `Some(Some(results))` before it sends the answers of this turn.
+    /// `Some(None)` means that it must delete the file, because the node now has peers.
     pub fn take_results(&mut self) -> Option<Option<Results>> {
         self.results.take().map(|results| results.map(|it| *it))
     }
@@ -76,6 +85,7 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
+    /// Notices the end of the startup replay, and queues updates for `take_results`.
     fn follow_results(&mut self) {
         let (applied, is_alone) = (self.state.applied(), self.is_alone());
         let Recorder { past: Some(past), checkpoint, recorded } = &mut self.state.recorder else {
@@ -84,7 +94,8 @@ impl<C: Responders> HostCore<C> {
         let is_settled =
             self.log.durable() == self.engine.last_seq() && !self.engine.has_deliveries();
         if is_settled && self.status.has_been_ready() {
-            // The end of the log may have been an entry that was never decided.
+            // The replay is over. It may have stopped short of `past.end`, because the last entries
+            // of the log may never have been decided.
             (past.end, self.checkpoints.held_until) = (past.end.min(applied), 0);
         }
         if self.taken_at.take_if(|index| *index <= self.checkpoints.on_disk()).is_some() {

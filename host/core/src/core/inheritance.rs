@@ -51,7 +51,8 @@ impl<C: Responders> HostCore<C> {
         let node = self.status.node;
         let members = status.members.into_iter().chain(status.learners);
         let left_behind = members.filter(|member| *member != node).collect();
-        // A recovery also applies entries that no quorum may have.
+        // A recovery also applies entries that may never have reached a quorum, so the applied
+        // index does not show what was decided.
         let decided = self.checkpoints.schedule.stored().max(self.state.witnessed());
         planted!(RecoveryTrustsTail, decided = self.state.applied());
         fork.map(|timeline| hand_over::fork(&mut self.state, timeline)).transpose()?;

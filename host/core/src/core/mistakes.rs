@@ -18,8 +18,9 @@ use crate::state::GroupState;
 use crate::state::skip::Skip;
 
 impl<C: Responders> HostCore<C> {
-    /// Passes the stored note, before the first turn. The shell must then store each
-    /// [`Effects::note`].
+    /// Restores the note, the file that records this group's panics and state differences.
+    ///
+    /// Call this before the first turn. The shell must then store each [`Effects::note`].
     pub fn enable_notes(&mut self, note: Note) {
         self.state.skipped_steps.clone_from(&note.skipped);
         self.notify(Event::Restarted(Box::new(note)));

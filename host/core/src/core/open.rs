@@ -70,7 +70,8 @@ impl<C: Responders> HostCore<C> {
             pieces.push(Piece::unknown(log_first, state.log_time()));
         }
         let mark = known.as_ref().map_or_else(Bytes::new, |known| known.mark.clone());
-        // The members compare an application's values at checkpoints, and an edit meets their log.
+        // An application's checkpoints are never deferred: the members compare its values at
+        // checkpoints, and a new build would have to replay the log after the last one.
         let has_application = state.application().is_some() || state.has_database();
         let small_bytes = config.checkpoint_deferred_above.filter(|_| !has_application);
         let mut schedule =

@@ -86,7 +86,8 @@ impl<C: Responders> HostCore<C> {
             }
             match input {
                 Input::SnapshotStaged { index, .. } => self.log.staged(index),
-                // The receiver may have room for a newer one.
+                // The receiver may lack disk space. If the state has shrunk, a new checkpoint may
+                // fit.
                 Input::SnapshotSent { arrived: false, .. } => {
                     self.checkpoints.schedule.renew_if_shrunk(self.state.applied());
                 }
@@ -132,8 +133,8 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Queues the same hint about a node that is [overdue](crate::Liveness::take_overdue), if the
-    /// engine wants that.
+    /// Hints to the engine that `node` may have died, because its heartbeats are
+    /// [overdue](crate::Liveness::take_overdue). Does nothing unless the engine opts in.
     pub fn peer_overdue(&mut self, node: NodeId) {
         if self.engine.get().suspects_overdue_peers() {
             self.peer_gone(node);

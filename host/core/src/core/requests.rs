@@ -66,7 +66,8 @@ impl<C: Responders> HostCore<C> {
         if let Some(stopped) = self.integrity.refusal() {
             return Err(stopped.propose_error(false));
         }
-        // An older member may also stop at an operation that it does not know.
+        // This node takes no writes while a member runs a build that is too old. That member could
+        // stop at an operation that it does not know.
         if let Some(cause) = self.batcher.upgrade.hold.cause() {
             return Err(ProposeError::Unreachable { problem: cause.to_string() });
         }
@@ -137,7 +138,8 @@ impl<C: Responders> HostCore<C> {
         effects.answers.push(Answer::Admin(responder, Err(error)));
     }
 
-    /// Checks whether the group would obey a [release](crate::release_payload) up to `position`.
+    /// Checks whether the group would accept a [release](crate::release_payload), which deletes the
+    /// frames kept for subscribers up to `position`.
     ///
     /// # Errors
     ///
@@ -150,8 +152,9 @@ impl<C: Responders> HostCore<C> {
         checked.map_err(|refusal| AdminError::Refused { reason: refusal.to_string() })
     }
 
-    /// Reports [`Clock::suspended`](quorate_replicator::Clock::suspended). Call this before each
-    /// bounded read.
+    /// Reports the total time for which the computer has been
+    /// [suspended](quorate_replicator::Clock::suspended). Call this before each read with bounded
+    /// staleness, because `now` does not count that time.
     pub fn set_suspended(&mut self, now: Now, total: std::time::Duration) {
         self.reads.set_suspended(now, total);
     }
@@ -218,7 +221,7 @@ impl<C: Responders> HostCore<C> {
         self.subscribe_to((scope, false), from, responder, effects);
     }
 
-    /// Like `subscribe`. The flag is
+    /// Like `subscribe`. `wanted` holds the scope, and the handler's
     /// [`needs_void_marks`](quorate_replicator::Handler::needs_void_marks).
     pub fn subscribe_to(
         &mut self,

@@ -1,4 +1,4 @@
-//! The core's part in sharing the disk: what the group needs, and what it gives up.
+//! The core's part in sharing the disk: the space that the group needs, and what it can free.
 
 use quorate_driver_api::{Input, Now};
 use quorate_storage::Index;
@@ -47,10 +47,12 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Makes the group catch up by a snapshot, if nothing else ends its lack of space. Returns
-    /// whether it now waits for one.
+    /// Requests a snapshot for a group that lacks the disk space to catch up through the log.
+    /// Returns whether the group now waits for a snapshot.
     ///
-    /// A waiting checkpoint of an application cannot be superseded, however much is deleted.
+    /// The flags say whether log writes or the checkpoint are blocked by a full disk. A blocked
+    /// checkpoint counts only if it is an application's, and deletes have since shrunk the state.
+    /// The node cannot replace an application's pending checkpoint with a smaller one.
     pub fn skip_to_snapshot(&mut self, is_log_stuck: bool, is_checkpoint_stuck: bool) -> bool {
         let is_outdated = self.has_application && self.checkpoints.schedule.is_running_outdated();
         let waits = (is_log_stuck || is_checkpoint_stuck && is_outdated)

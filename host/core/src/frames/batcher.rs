@@ -129,7 +129,8 @@ impl Batcher {
             if frames.is_empty() && !needs_batch {
                 break;
             }
-            // If members may lie about the time, the local clock can lag the last batch.
+            // A Byzantine member may propose a false time, so the local clock can lag the last
+            // batch.
             let log_time = clock.estimate(now).max(state.log_time());
             let protocol = self.upgrade.proposed(state.protocol(), engine.get());
             let witness = self.allowance.confirmed.unwrap_or_else(|| state.history_hash());

@@ -17,8 +17,9 @@
 //!    receiver can make a frame accepted.
 //! 2. Frames are proposed in the order in which they were forwarded. The receiver accepts only the
 //!    next forward of a stream. A retransmission starts a new stream at the oldest outstanding
-//!    frame. Frames that are decided twice as a result are applied once. On a slow link, a small
-//!    write may pass those of other sessions if its forward has only whole calls.
+//!    frame. Frames that are decided twice as a result are applied once. There is one exception,
+//!    for slow links: a small write may overtake the writes of other sessions, if its forward
+//!    splits no call.
 //! 3. The frames of one call may span several forwards, and all parts expire together at the
 //!    receiver. If the first part expired earlier, the second part would be proposed first.
 //! 4. A Byzantine node can fill only its own share of another node's memory, and only for a limited
@@ -60,11 +61,12 @@ pub(crate) const HELD_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 /// retransmits stalled frames much earlier.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Stands in the head of a forward that has only whole calls. Release 0.1.5 ignores it.
+/// Marks a forward in which no call is split, so that the proposer may move its small writes ahead.
+/// It takes the place of the history hash in the head. Release 0.1.5 ignores it.
 const WHOLE_CALLS: [u8; 32] = [1; 32];
 
-/// Returns the head of a forwarded batch. Its index is the one that the sender applies next. The
-/// proposer encodes the frames again.
+/// Returns the head of a forwarded batch. `next_index` is the index that the sender applies next.
+/// The head never reaches the log, because the proposer encodes the frames again.
 const fn head(next_index: Index, has_whole_calls: bool) -> BatchHead {
     let history = if has_whole_calls { WHOLE_CALLS } else { [0; 32] };
     BatchHead { log_time: LogTime::ZERO, witness: HistoryHash { index: next_index, history } }
@@ -250,8 +252,9 @@ impl Forwarder {
         if !self.outgoing.is_open(refused.stream) || !self.outgoing.to().contains(&from) {
             return;
         }
-        // Callers do not learn of a full disk, because a full leader steps down if another node
-        // can do better. Otherwise the disk soon has room, or this node refuses new frames itself.
+        // Callers do not learn of a full disk, because a full leader steps down if another node can
+        // do better. Otherwise the disk soon has free space, or this node refuses new frames
+        // itself.
         if let Refusal::Overloaded(resource, limit) = refused.why
             && let Some(number) = self.outgoing.fresh(refused.number)
         {

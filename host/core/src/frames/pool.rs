@@ -69,15 +69,16 @@ pub(crate) struct Pool {
     sample: Option<(Dispatch, Sample)>,
     /// The size of the last batch that was taken.
     taken_bytes: usize,
-    /// Whether the last batch may have had only promoted writes, because the next frame was too
-    /// large to share it. That frame then goes first.
+    /// Whether the next frame was too large to share the last batch with the small writes that
+    /// overtook it. No write may overtake that frame again, or it could starve.
     is_large_next: bool,
     forwards: Forwards,
     copies: Copies,
     /// The newest batch or forward, until the meter takes it.
     dispatch: Option<Dispatch>,
-    /// Calls that arrived while a job had the state machine, and whether space was short then.
-    /// Their frames must stay idle.
+    /// Calls that the state machine has not checked yet, because it was busy in a job. The value is
+    /// whether disk space was short when the call arrived. The frames of these calls must not be
+    /// proposed or forwarded before the check.
     unchecked: BTreeMap<CallId, bool>,
 }
 
@@ -207,7 +208,8 @@ impl Pool {
     /// Holds copies of frames forwarded by `from` until `until`. They join the call `previous` if
     /// it is still pending. Returns the call that now holds the last frame.
     ///
-    /// `from` comes with whether the frames are [whole calls](Self::are_whole_calls).
+    /// `from` holds the sender, and whether the forward has only [whole
+    /// calls](Self::are_whole_calls).
     pub(crate) fn add_copies(
         &mut self,
         frames: Vec<HashedFrame>,
@@ -278,8 +280,10 @@ impl Pool {
         self.take_front(lane, admitted, is_harmful)
     }
 
-    /// Takes the small writes for a forward of their own, if large ones wait or the window
-    /// `is_full`. The proposer may have a whole backlog to decide before those large writes.
+    /// Takes small writes for a separate forward, so that they overtake large ones on a slow link.
+    ///
+    /// This applies only if large writes are queued, or the forwarding window `is_full`. The small
+    /// writes could otherwise wait until the proposer has decided the whole backlog.
     pub(crate) fn take_passing(&mut self, is_full: bool) -> Vec<Pending> {
         let is_large = |it: &Pending| cost(it.frame()) >= SMALL_BYTES || it.waiter.slot > 0;
         if !self.pace.is_limited()
@@ -550,7 +554,7 @@ impl Pool {
         })
     }
 
-    /// Returns whether `pending` has all frames of each of its calls.
+    /// Returns whether no call is split: `pending` has every frame of each call that it touches.
     pub(crate) fn are_whole_calls(&self, pending: &[Pending]) -> bool {
         let mut calls = pending.chunk_by(|one, next| one.waiter.call == next.waiter.call);
         calls.all(|frames| self.waiters.calls.frames(frames[0].waiter.call) == Some(frames.len()))

@@ -39,7 +39,7 @@ pub struct SharedLinks {
 struct Window {
     /// The undecided bytes of each group, and until when they count.
     reservations: BTreeMap<GroupId, (usize, Now)>,
-    /// The groups that wait for room, oldest first, and until when each keeps its place.
+    /// The groups that wait for capacity, oldest first, and until when each keeps its place.
     queue: Vec<(GroupId, Now)>,
 }
 

@@ -62,7 +62,8 @@ pub(super) struct Comparison {
     target: Option<Index>,
     /// The index of the last requested comparison that this node has reached.
     asked_at: Index,
-    /// If members may lie: the earliest time at which a peer can request the next comparison.
+    /// If members may be Byzantine: the earliest time at which a peer can request the next
+    /// comparison.
     paused_until: Now,
     /// The waiting callers, each with the lowest index whose comparison can answer it, and its
     /// deadline.
@@ -128,7 +129,7 @@ impl Comparison {
         }
     }
 
-    /// Forgets a peer that has given up its state.
+    /// Forgets a peer that has discarded its state.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.peers.remove(&node);
         self.differing.remove(&node);

@@ -52,7 +52,7 @@ impl Integrity {
         self.confirmation.confirmed().index
     }
 
-    /// Returns why the values cannot be compared on demand.
+    /// Fails if the members cannot compare their states on an operator's request now.
     pub(crate) fn check_comparison(&self, status: &Status) -> Result<(), AdminError> {
         match self.refusal() {
             Some(refusal) => Err(refusal.admin_error()),
@@ -120,7 +120,7 @@ impl Integrity {
         self.change(Change::Agrees);
     }
 
-    /// Asks all members for their digests at an index that lies ahead, if an attempt is due.
+    /// Asks all members for their digests at a future index, if an attempt is due.
     #[cold]
     pub(super) fn attempt_comparison(&mut self, now: Now, replica: Replica<'_>) {
         let storing = replica.checkpoints.schedule.running().map(|running| running.index);

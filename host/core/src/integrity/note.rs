@@ -75,7 +75,7 @@ impl Panic {
 }
 
 impl Note {
-    /// Returns the note of a replica that gives up its state.
+    /// Returns the note of a replica that discards its state.
     #[must_use]
     pub fn without_state(self) -> Self {
         Self {

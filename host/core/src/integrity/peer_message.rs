@@ -29,7 +29,7 @@ pub(crate) enum PeerMessage {
     Stateless,
     /// The leader's answer to `Stateless` while one of its values cannot be stored.
     NoSnapshot,
-    /// Asks for a digest at an index that lies ahead.
+    /// Asks for a digest at a future index.
     CompareAt(Index),
     Digest(Digest),
     /// The sender's progress in the vote to skip a step that panics, and whether its operator has

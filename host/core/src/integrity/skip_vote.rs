@@ -71,8 +71,8 @@ impl SkipVote {
         self.peers.values().any(|(_, at, is_approved)| *is_approved && now < *at + FRESH_FOR)
     }
 
-    /// Decides what the halted node does next. If members may lie, `among_liars` has their voting
-    /// power.
+    /// Decides what the halted node does next. If members may be Byzantine, `among_liars` has their
+    /// voting power.
     pub(super) fn next(
         &self,
         now: Now,

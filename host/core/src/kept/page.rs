@@ -1,4 +1,4 @@
-//! The stored form of consecutive frames.
+//! A page: consecutive kept frames, stored as one key-value pair of a checkpoint.
 //!
 //! ```text
 //!   key:    'f', index (8), slot (4)                 of the last frame, big-endian
@@ -19,11 +19,11 @@ pub(crate) type KeptFrame = (Index, u32, Frame);
 /// The first byte of the key of a page.
 pub(crate) const PAGE_KEY: u8 = b'f';
 
-/// A page of several frames has at most this size, so that it fits in 64 KiB of the file. Equal
-/// checkpoints depend on it, so it must not change.
+/// The size limit of a page with several frames, chosen so that the page fits in 64 KiB of the
+/// file. It must not change, because all nodes must split their pages alike.
 const PAGE_BYTES: usize = 65_000;
 
-/// An array with one element. Its length is rewritten as the page grows.
+/// The MessagePack header of an array with one element. The count is rewritten as the page grows.
 const HEAD: [u8; 5] = [0xdd, 0, 0, 0, 1];
 
 const SUM_BYTES: usize = 4;
@@ -63,7 +63,8 @@ impl OpenPage {
         Self { last: place, body }
     }
 
-    /// Continues a stored page. The digests of the checkpoint vouch for its content.
+    /// Reopens a stored page for appending. It skips the CRC, because the digests of the checkpoint
+    /// already cover the page.
     pub(super) fn reopen(last: Place, value: &[u8]) -> Option<Self> {
         let (body, _) = value.split_last_chunk::<SUM_BYTES>()?;
         (body.len() > HEAD.len()).then(|| Self { last, body: body.to_vec() })
@@ -77,7 +78,8 @@ impl OpenPage {
         (self.body.len() + SUM_BYTES) as u64
     }
 
-    /// Adds a frame. If it does not fit, it begins the next page, and the full one is returned.
+    /// Appends a frame. If the frame does not fit, starts a new page with it, and returns the
+    /// encoded full page.
     pub(super) fn push(&mut self, place: Place, frame: &Frame) -> Option<Bytes> {
         let end = self.body.len();
         append(&mut self.body, place, frame);
@@ -93,7 +95,7 @@ impl OpenPage {
         Some(full)
     }
 
-    /// Returns the value of the page as it is now.
+    /// Returns the encoded page, with its checksum.
     pub(super) fn seal(&self) -> Bytes {
         sealed(&self.body)
     }
@@ -103,7 +105,8 @@ fn append(body: &mut Vec<u8>, (index, slot): Place, frame: &Frame) {
     if frame.shard.address().is_none() {
         return msgpack::append(body, &(index, slot, frame));
     }
-    // A batch has no addresses, so only the node that proposed the frame knows this one.
+    // Only the proposing node has the address in the shard key, because batches omit it. Clear it,
+    // so that all nodes store the same bytes.
     let mut frame = frame.clone();
     frame.shard.clear_address();
     msgpack::append(body, &(index, slot, frame));

@@ -9,13 +9,13 @@ use quorate_storage::{CheckpointError, CheckpointStore, Index, Pin};
 use super::{KeptFrame, MARKER_KEY, Marker, Place, page};
 use crate::state::checkpoint_accepted;
 
-/// What the newest checkpoint has for a subscriber.
+/// The kept frames that one read of the newest checkpoint has found for a subscriber.
 #[derive(Debug, Default)]
 pub struct KeptRead {
     /// The index of the checkpoint, or 0 if there is none.
     pub(crate) checkpoint: Index,
-    /// The next frames, and the place up to which no other follows the subscriber's. `None` if the
-    /// checkpoint lacks frames that the subscriber needs.
+    /// The next frames, and the place to which the subscriber's cursor advances after them. `None`
+    /// if the checkpoint lacks frames that the subscriber needs.
     pub(crate) next: Option<(Vec<KeptFrame>, Place)>,
 }
 
@@ -30,7 +30,8 @@ pub enum KeptReadError {
     Metadata(#[from] RestoreError),
 }
 
-/// Reads about `bytes_max` of the frames that follow `after`, and at most as many as a batch has.
+/// Reads about `bytes_max` bytes of the frames after `after`, but no more frames than fit in one
+/// batch.
 pub(crate) fn read_kept(
     store: &CheckpointStore,
     after: Place,
@@ -39,7 +40,7 @@ pub(crate) fn read_kept(
     loop {
         let Some(pin) = store.pin()? else { return Ok(KeptRead::default()) };
         match read(&pin, after, bytes_max) {
-            // The store has a newer checkpoint.
+            // The pin was revoked because the store has a newer checkpoint. Retry with a new pin.
             Err(KeptReadError::Checkpoint(CheckpointError::Revoked)) => {}
             read => return read,
         }

@@ -1,11 +1,11 @@
-//! The frame that carries a release through the log.
+//! Encodes a *release*: the frame that makes all nodes delete their kept frames up to a position.
 
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
 use quorate_replicator::limits::SYSTEM_ORG;
 use quorate_replicator::{Frame, Position};
 
-/// The beginning of the payload. It is stored, so it must not change.
+/// The prefix that marks a payload as a release. It is stored, so it must not change.
 const MAGIC: &[u8] = b"\xc1quorate release\0";
 
 /// Returns the payload that releases the kept frames up to `position`. Propose it to a namespace of

@@ -1,7 +1,8 @@
 //! A member's statement of the protocol versions that it can use.
 //!
-//! An announcement travels as the refusal of a reserved stream. The oldest nodes know no other
-//! [`Packet`] for it, and ignore the refusal of a stream that they have not opened.
+//! An announcement is encoded as a refusal of forwarded frames, with a reserved stream id. This
+//! keeps it harmless to the oldest releases: they know no [`Packet`] for announcements, and ignore
+//! the refusal of a stream that they have not opened.
 
 use crate::peers::wire::{Packet, Refusal, Refused};
 

@@ -1,10 +1,12 @@
 //! Keeps a node from proposing while a member could not read its batches.
 //!
-//! A node proposes no version below its oldest. In a group that is still below that, its first
-//! batch would stop every member with an older program. Such a node is *held*: it follows and
-//! votes, but takes no frames, offers no batches, and passes the leadership to the older member.
+//! Each build has a minimum protocol version that it proposes. If the group is still below that
+//! version, the node's first batch would stop every member whose build is too old for it. The node
+//! is therefore *held*: it follows and votes, but refuses writes, proposes nothing, and transfers
+//! the leadership to an older member.
 //!
-//! A member that this process has never met does not hold it, or a dead one would stop the cluster.
+//! Only members that have connected to this process can hold it. Otherwise a dead member would
+//! block all writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,18 +15,19 @@ use std::time::Duration;
 use quorate_driver_api::{Now, ProtocolVersion};
 use quorate_replicator::NodeId;
 
-/// How often a held leader tries to pass the leadership on.
+/// How often a held leader tries to transfer the leadership.
 const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why a node is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// A member has announced that it supports no more than the first version, and the second is
-    /// needed.
+    /// A member's build is too old. The fields are the member, the newest version that it supports,
+    /// and the version that this node needs.
     Old(NodeId, u8, ProtocolVersion),
-    /// A member is connected, and has announced nothing. The oldest programs never do.
+    /// A member is connected, but has not announced its versions. The oldest releases never do.
     Silent(NodeId),
-    /// This is an added group, and the first group is held.
+    /// This group was added to the cluster later, and cannot upgrade before the first group, which
+    /// is held.
     FirstGroup,
 }
 
@@ -57,7 +60,8 @@ pub(super) struct Group {
 pub(crate) struct Hold {
     /// The oldest version that this node proposes.
     pub(super) oldest: ProtocolVersion,
-    /// The peers that are connected or too old, with the support that each has announced last.
+    /// The newest version that each peer has announced, or `None` if it has announced nothing.
+    /// Lists the connected peers, and the disconnected ones that are too old.
     peers: BTreeMap<NodeId, Option<u8>>,
     pub(super) cause: Option<Cause>,
     hand_over_at: Option<Now>,
@@ -87,7 +91,8 @@ impl Hold {
         self.peers.entry(node).or_default();
     }
 
-    /// Remembers only an old member. Any other may return with an older program.
+    /// Forgets a disconnected peer, because it may come back with an older build. A peer that is
+    /// known to be too old stays listed, and still holds this node.
     pub(super) fn peer_down(&mut self, node: NodeId) {
         if !self.peers.get(&node).is_some_and(|it| self.is_old(*it)) {
             self.peers.remove(&node);
@@ -98,13 +103,15 @@ impl Hold {
         supported.is_some_and(|it| it < self.oldest.number())
     }
 
-    /// Returns the members that hold this node in a group below its oldest version.
+    /// Returns a cause for each member that holds this node. Call it only while the group's version
+    /// is below `oldest`.
     pub(super) fn causes(
         &self,
         members: BTreeSet<NodeId>,
         group: Group,
     ) -> impl Iterator<Item = Cause> {
-        // A liar must not keep a new cluster from starting, and founders need no wait.
+        // Before the first batch, a Byzantine member must not block the cluster by claiming an old
+        // version. A new cluster does not wait for silent members either.
         let believes_peers = group.has_batches || !group.may_members_lie;
         members.into_iter().filter_map(move |node| match *self.peers.get(&node)? {
             it @ Some(version) => (believes_peers && self.is_old(it)).then_some(Cause::Old(

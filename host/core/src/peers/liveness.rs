@@ -3,9 +3,9 @@
 //! Idle groups send no messages. Each node sends one periodic heartbeat for all its groups, so that
 //! an idle group still detects the failure of its leader.
 //!
-//! A silent peer is first *overdue*, which is only a hint, and then down. The time until it is
-//! overdue grows with the delays that this node has seen, so that a slow link or machine gives no
-//! hints.
+//! A silent peer first becomes *overdue*, which is only a hint to the engines, and later counts as
+//! down. The overdue timeout grows with the heartbeat delays that this node has seen, so that a
+//! slow link or machine causes no false hints.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,13 +26,15 @@ const HINT_INTERVAL: Duration = Duration::from_secs(1);
 /// A peer that has always been punctual is overdue after this long without a message.
 const OVERDUE_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
 
-/// That time grows by this many times the longest delay of a heartbeat.
+/// The overdue timeout grows by this multiple of the peer's longest recent heartbeat delay.
 const DELAY_FACTOR: u32 = 3;
 
-/// The longest delay loses this part of itself with each heartbeat, and so halves in two minutes.
+/// With each heartbeat, the longest delay shrinks by 1/`DELAY_DECAY`. It halves in about two
+/// minutes.
 const DELAY_DECAY: u32 = 1024;
 
-/// For how long a peer must have been alive before its delays count as known.
+/// A peer cannot become overdue until it has been alive this long, because its usual delays are not
+/// known yet.
 const LEARNING_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -45,7 +47,7 @@ struct Peer {
     silence: Silence,
 }
 
-/// What the groups have been told since a peer was last heard.
+/// What this node has reported to its groups about a peer since the peer's last message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Silence {
     #[default]
@@ -56,6 +58,8 @@ enum Silence {
 }
 
 impl Peer {
+    /// Returns when the peer becomes overdue. Returns `None` if it is down, too new, already
+    /// reported, or would time out first.
     fn overdue_at(&self) -> Option<Now> {
         let patience = OVERDUE_AFTER + DELAY_FACTOR * self.delay;
         let is_known = self.alive_since? + LEARNING_TIME <= self.heard_at;
@@ -83,7 +87,7 @@ impl Liveness {
     pub fn heard(&mut self, node: NodeId, now: Now) -> bool {
         let peer = self.peers.entry(node).or_default();
         let has_returned = peer.alive_since.is_none();
-        // A restart says nothing about the link.
+        // The gap after a peer's restart is not a delay of the link, so it is not recorded.
         if !has_returned && peer.silence != Silence::Ended {
             peer.delay = peer.delay.max(now.saturating_sub(peer.heard_at + HEARTBEAT_INTERVAL));
         }
@@ -108,7 +112,7 @@ impl Liveness {
         admits
     }
 
-    /// Returns when the next peer is overdue, unless it is heard before.
+    /// Returns the earliest time at which a peer becomes overdue if it stays silent.
     pub fn overdue_at(&self) -> Option<Now> {
         self.peers.values().filter_map(Peer::overdue_at).min()
     }
@@ -116,7 +120,8 @@ impl Liveness {
     /// Returns a peer that has newly become overdue.
     pub fn take_overdue(&mut self, now: Now) -> Option<NodeId> {
         self.peers.iter_mut().find_map(|(node, peer)| {
-            // While this node did not run, a message may have arrived that it has yet to read.
+            // If this check runs late, this node was stalled, and the peer's message may still be
+            // unread. Count the lateness as a delay, which extends the timeout.
             peer.delay = peer.delay.max(now.checked_sub(peer.overdue_at()?)?);
             peer.overdue_at().filter(|at| *at <= now)?;
             peer.silence = Silence::Overdue;

@@ -39,8 +39,8 @@ impl Oversized {
     }
 
     /// Reports the dropped message in the status of each recipient. The node also stops being
-    /// ready, unless members may lie: a Byzantine node could otherwise provoke such messages to
-    /// drive clients away from all other nodes.
+    /// ready, unless members may be Byzantine: a malicious node could otherwise provoke such
+    /// messages to drive clients away from all other nodes.
     #[cold]
     pub(crate) fn show(&self, driver: &str, may_members_lie: bool, status: &mut GroupStatus) {
         let problem = self.describe(driver);

@@ -10,11 +10,11 @@
 //! of its removal and receives outstanding replies. A removed leader also asks the others whether
 //! they can continue without it.
 //!
-//! A lagging or joining node may meet a leader that its own log does not list yet, and must hear
-//! from that leader to catch up. Each process therefore advertises its member list, and nodes with
-//! an older list trust it. If members may lie, nodes ignore these lists, because a liar could keep
-//! itself or a stranger connected for ever. The log then carries proofs, so a node catches up from
-//! any member that it knows.
+//! A lagging or joining node may encounter a leader that its own log does not list yet, and must
+//! hear from that leader to catch up. Each process therefore advertises its member list, and nodes
+//! with an older list trust it. If members may be Byzantine, nodes ignore these lists, because a
+//! malicious node could keep itself or a stranger connected for ever. The log then carries proofs,
+//! so a node catches up from any member that it knows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl PeerSet {
         }
     }
 
-    /// Makes the set ignore the lists of other processes, if members may lie.
+    /// Makes the set ignore the lists of other processes, if members may be Byzantine.
     #[must_use]
     pub fn among_liars(self, may_members_lie: bool) -> Self {
         planted!(LiarListsMembers, may_members_lie = false);

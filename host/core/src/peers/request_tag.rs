@@ -18,7 +18,7 @@ use crate::state::GroupState;
 pub(crate) struct RequestTag {
     history: Option<HistoryId>,
     term: Option<u64>,
-    /// Whether all members set tags.
+    /// Whether the group's protocol version guarantees that all members tag their requests.
     is_required: bool,
 }
 

@@ -5,18 +5,21 @@
 //!   all members accept it          ->  this node proposes it, if need be in an empty batch
 //! ```
 //!
-//! 1. Every node gathers the announcements itself, so a lying proposer cannot raise the version.
-//! 2. A proposer waits until all members accept. Otherwise a liar could announce its support only
-//!    to honest proposers, and make them propose batches that get no votes.
+//! 1. Every node gathers the announcements itself, so a Byzantine proposer cannot raise the
+//!    version.
+//! 2. A proposer waits until all members accept. Otherwise a Byzantine member could announce its
+//!    support only to honest proposers, and make them propose batches that get no votes.
 //! 3. A running node never withdraws its acceptance because of an announcement, for the same
 //!    reason.
 //! 4. Nodes announce when a peer connects, so a new cluster has the newest version from its first
 //!    batch on. They repeat that while batches are applied. An idle group repeats it ever more
 //!    rarely, and only while a lost announcement may hold its version back.
 //!
-//! The oldest version that a node proposes needs no agreement, unless a member [holds](super::hold)
-//! the node. The founders of a group that keeps frames begin with the version that does so, or a
-//! lost announcement would cost the group its first frames.
+//! A node proposes its minimum version without this agreement, unless a member with an older build
+//! [holds](super::hold) the node.
+//!
+//! A new group that keeps frames for subscribers starts directly at the version that supports this.
+//! If it waited for agreement, a lost announcement would leave its first frames unkept.
 //!
 //! None of this is stored. The version itself is part of the replicated state.
 
@@ -47,10 +50,11 @@ pub(crate) struct Upgrade {
     node: NodeId,
     /// See [`CoreConfig::protocol_max`](crate::CoreConfig::protocol_max).
     supported: ProtocolVersion,
-    /// See [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min). It applies once the group
-    /// has a batch, and so a version.
+    /// The configured minimum version,
+    /// [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min). A new group may start with a
+    /// higher minimum, which falls back to this one after the first batch.
     usual_oldest: ProtocolVersion,
-    /// The newest version that any member can support.
+    /// The newest version that any member can support with this group's state machine.
     newest: ProtocolVersion,
     pub(crate) hold: Hold,
     /// This node proposes no rise beyond this version.
@@ -67,7 +71,7 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
-    /// Creates the state of a node that proposes these `versions`.
+    /// Creates the upgrade state of a node that may propose any version in `versions`.
     pub(crate) fn new(node: NodeId, versions: RangeInclusive<ProtocolVersion>) -> Self {
         let (oldest, newest) = versions.into_inner();
         Self {
@@ -85,8 +89,10 @@ impl Upgrade {
         }
     }
 
-    /// Fits the versions to the group's state machine. `may_be_new` is false if the node has stored
-    /// a batch without kept frames.
+    /// Limits the versions to those that the group's state machine uses. A new group that
+    /// `keeps_frames` starts at the newest supported version, so that it keeps its first frames.
+    ///
+    /// `may_be_new` is false if the node has stored a batch from a version that keeps no frames.
     pub(crate) fn fit(&mut self, keeps_frames: bool, may_be_new: bool) {
         self.newest = ProtocolVersion::newest_for(keeps_frames);
         self.supported = self.supported.min(self.newest);
@@ -95,7 +101,8 @@ impl Upgrade {
         }
     }
 
-    /// Finds out whether this node is held.
+    /// Updates whether this node is held, that is, must not propose because a member's build is too
+    /// old.
     #[inline]
     pub(crate) fn review(&mut self, state: &GroupState, engine: &EngineLoop) {
         if state.has_batches() || self.limit < self.hold.oldest {
@@ -130,8 +137,9 @@ impl Upgrade {
     }
 
     /// Returns whether to propose a batch just to raise the protocol version. If the group waited
-    /// for a write, a member could fail meanwhile and block the upgrade. A single node waits for a
-    /// write, so that a look at old data does not upgrade it.
+    /// for a write, a member could fail meanwhile and block the upgrade.
+    ///
+    /// A single node does wait for a write, so that merely reading old data does not upgrade it.
     #[inline]
     pub(crate) fn is_due(&self, current: ProtocolVersion, engine: &dyn Engine) -> bool {
         current < self.supported
@@ -171,13 +179,13 @@ impl Upgrade {
         if !is_due {
             return None;
         }
-        // A founder or a joining node meets its peers before it knows the members.
+        // A founder or a joining node connects to its peers before it knows the members.
         let members = Some(members(engine)).filter(|members| !members.is_empty())?;
         (self.has_new_peer, self.repeat_at) = (false, now + REPEAT_INTERVAL);
         self.announce(members)
     }
 
-    /// Returns when the next announcement or hand-over may be due.
+    /// Returns when the next announcement or leadership transfer may be due.
     pub(crate) fn wake_at(&self) -> Option<Now> {
         sooner(self.idle_check_at, self.hold.wake_at())
     }

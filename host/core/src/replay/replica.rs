@@ -85,12 +85,13 @@ impl ReplayReplica {
         self.state.timeline()
     }
 
-    /// Returns the application, if the machine has one.
+    /// Returns the replicated types of the state machine, if it has any.
     pub fn application(&mut self) -> Option<&dyn Application> {
         Some(self.state.application()?)
     }
 
-    /// Sets how to replay the log, before the first batch.
+    /// Sets which commands this build may replay, and which results of the previous build it
+    /// adopts. Call this before the first batch.
     pub fn set_past(&mut self, past: Past) {
         self.state.recorder.past = Some(past);
     }

@@ -44,7 +44,7 @@ pub(crate) enum ApplyError {
     OtherBuild { steps: String },
     #[error(transparent)]
     NotCommitted(DatabaseError),
-    /// The application cannot take the results that another build has recorded.
+    /// The application cannot load the values that the previous build has recorded.
     #[error("{}", .0.problem)]
     ResultsNotTaken(RestoreError),
 }
@@ -68,7 +68,7 @@ pub(crate) struct Applied {
     pub(crate) after: Extent,
     pub(crate) position: Position,
     pub(crate) history: StateHash,
-    /// What the shell must keep before it answers.
+    /// The changed values that a single node must record before it answers the callers.
     pub(crate) results: Option<Box<Results>>,
 }
 
@@ -145,7 +145,7 @@ impl Unanswered {
     }
 }
 
-/// Applies the entry at the next index. The caller passes its batch if it has decoded that.
+/// Applies the entry at the next index. Pass `decoded` if the batch is already decoded.
 ///
 /// # Errors
 ///

@@ -7,7 +7,7 @@ use super::other_outcomes::{Departure, OtherOutcomes};
 
 impl GroupState {
     /// Records that the history differs at `index`, and returns whether the replay goes on.
-    /// `recorded` is what the log has there, which tells it from other logs.
+    /// `recorded` is the hash that the log has there, which distinguishes it from other logs.
     #[cold]
     pub(crate) fn depart(&mut self, index: Index, recorded: &[u8]) -> bool {
         if self.forked_at.is_some_and(|forked_at| forked_at <= index) {

@@ -17,7 +17,7 @@ pub(crate) enum FrameOutcome {
     Rejected(Rejection),
     /// Not applied, because the session is not open or has settled the frame.
     SessionEnded,
-    /// Not applied, because the session table has no room.
+    /// Not applied, because the session table is full.
     NoRoom(Resource, u64),
 }
 

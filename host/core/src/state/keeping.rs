@@ -1,4 +1,5 @@
-//! The part of applying a batch that [keeps](crate::kept) its frames, and obeys its releases.
+//! The part of applying a batch that [keeps](crate::kept) its frames for subscribers, and deletes
+//! the kept frames that the program has released.
 
 use quorate_replicator::{BatchFrame, Frame, Position};
 use quorate_storage::Index;
@@ -9,13 +10,15 @@ use crate::kept::{KeptFrames, Place};
 use crate::legacy;
 
 impl GroupState {
-    /// See [`StateMachine::keeps_frames`](quorate_replicator::StateMachine::keeps_frames). The
-    /// group does so only from protocol version 7 on.
+    /// Returns whether the state machine [asks to keep
+    /// frames](quorate_replicator::StateMachine::keeps_frames). The group keeps them only from
+    /// protocol version 7 on.
     pub(crate) const fn keeps_frames(&self) -> bool {
         self.keeps_frames
     }
 
-    /// Returns the place after which all frames are kept, if any are.
+    /// Returns the index and slot after which all frames are kept, or `None` if the group keeps
+    /// none.
     pub(crate) fn kept_after(&self) -> Option<Place> {
         self.kept.as_ref().map(|kept| kept.marker.after)
     }
@@ -24,7 +27,8 @@ impl GroupState {
         self.kept.as_ref().map_or(0, |kept| kept.bytes())
     }
 
-    /// Begins to keep frames, if the batch that is being applied has raised the version.
+    /// Starts keeping frames, if the state machine asks for that and the current batch has raised
+    /// the protocol version far enough.
     #[inline]
     pub(super) fn begin_keeping(&mut self) {
         if self.keeps_frames && self.kept.is_none() && !legacy::lacks_kept_frames(self.protocol) {
@@ -32,12 +36,12 @@ impl GroupState {
         }
     }
 
-    /// Returns whether `frame` is a release that this group obeys.
+    /// Returns whether `frame` is a release, and this group keeps frames to release.
     pub(super) fn is_release(&self, frame: &Frame) -> bool {
         self.kept.is_some() && released_by(frame).is_some()
     }
 
-    /// Checks a frame that may be a release. Every other frame passes.
+    /// Refuses `frame` if it is an invalid release. Ordinary frames always pass.
     #[inline]
     pub(super) fn check_if_release(&self, frame: &Frame) -> Result<(), ReleaseRefusal> {
         let Some(position) = self.keeps_frames.then(|| released_by(frame)).flatten() else {
@@ -56,7 +60,8 @@ impl GroupState {
         place.map(drop).ok_or(ReleaseRefusal::Unknown(position))
     }
 
-    /// Keeps the frames that the machine has just answered. Returns the slots of the releases.
+    /// Keeps the frames of the batch that was just applied, except those that the state machine has
+    /// voided. Executes the releases among them, and returns the slots of those releases.
     #[inline]
     pub(super) fn keep(&mut self, index: Index, fresh: &[BatchFrame]) -> Vec<u32> {
         let mut releases = Vec::new();

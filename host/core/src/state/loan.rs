@@ -33,7 +33,8 @@ impl GroupState {
         self.machine.checkpoint_may_block()
     }
 
-    /// Decodes an entry if the machine wants to [`reserve`](Self::reserve) it.
+    /// Decodes the batch of `entry` early, if the state machine wants to inspect each batch in
+    /// [`reserve`](Self::reserve).
     #[inline]
     pub(crate) fn preview(
         &self,
@@ -44,7 +45,8 @@ impl GroupState {
         self.machine.has_slow_batches().then(|| decoder.decode(bytes))?.ok()
     }
 
-    /// See [`StateMachine::reserve`].
+    /// Returns a guard if the batch may be so slow that it needs its own thread. See
+    /// [`StateMachine::reserve`].
     pub(crate) fn reserve(&self, batch: &DecodedBatch) -> Option<Box<dyn Debug + Send>> {
         self.machine.reserve(&batch.frames, batch.head.log_time)
     }

@@ -22,7 +22,8 @@ pub(crate) fn is_void(omitted: &[u32], slot: u32) -> bool {
 }
 
 impl GroupState {
-    /// Records the batch that was just applied. The slots of its `releases` are void.
+    /// Records which slots of the batch just applied are hidden from subscribers. `releases` lists
+    /// the slots of release frames, which are marked void.
     pub(super) fn record_omissions(
         &mut self,
         index: Index,
@@ -46,7 +47,9 @@ impl GroupState {
         self.omissions.insert(index, slots);
     }
 
-    /// After a restore, records that void frames up to the checkpoint may be unmarked.
+    /// After a restore, records that the checkpoint may not say which earlier frames were void
+    /// (hidden from subscribers, as refused commands are). Checkpoints of protocol version 4 may
+    /// lack these marks.
     pub(super) fn doubt_voids(&mut self) {
         if legacy::may_lack_void_marks(self.protocol)
             && !self.has_database()

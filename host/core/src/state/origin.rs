@@ -12,7 +12,7 @@ use quorate_replicator::{CheckpointPairs, Pair};
 #[derive(Debug, Default)]
 pub(super) struct Origin {
     pairs: Vec<Pair>,
-    /// Whether the next checkpoint must include the pairs. The machine yields only later changes.
+    /// Whether the next checkpoint must include the pairs. The machine returns only later changes.
     pub(super) is_unstored: bool,
 }
 

@@ -1,11 +1,15 @@
-//! Takes and records the [results](super::results) of steps, after each batch.
+//! After each batch, adopts the [results](super::results) of the previous build, or collects the
+//! results of this build.
 
 use super::GroupState;
 use super::apply::ApplyError;
 use super::results::{Recorder, Results};
 
 impl GroupState {
-    /// Checks the batch that was just applied against the past, and returns its results.
+    /// Finishes a batch, and returns the results that the shell must record, if any.
+    ///
+    /// During the startup replay, this adopts the previous build's values when it reaches their
+    /// index. It fails if the batch has run a step that this build must not replay.
     #[inline]
     pub(crate) fn end_batch(&mut self) -> Result<Option<Box<Results>>, ApplyError> {
         let Some(past) = self.recorder.past.as_ref() else { return Ok(None) };
@@ -29,7 +33,8 @@ impl GroupState {
         Ok(self.new_results())
     }
 
-    /// Returns the results, once the replay has ended, unless the shell has them.
+    /// Returns the results to record, if a step has run since the last call. Returns `None` during
+    /// the startup replay, and on a node with peers.
     pub(crate) fn new_results(&mut self) -> Option<Box<Results>> {
         let (index, Recorder { past, checkpoint, recorded }) = (self.applied(), &mut self.recorder);
         let checkpoint = checkpoint.filter(|_| past.as_ref().is_some_and(|it| index >= it.end))?;

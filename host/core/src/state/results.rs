@@ -1,8 +1,9 @@
-//! Lets the next build of a program keep the results of the steps that no checkpoint covers.
+//! Preserves the results of acknowledged commands when a single node restarts with a new build.
 //!
-//! No hash covers the values of types, and a single node has no peer that knows them. So it records
-//! the changed values after each batch. Another build replays the log, and then takes these values
-//! in place of its own.
+//! A restart replays the log after the last checkpoint, and changed code could compute other values
+//! than before. Nothing would notice: no hash covers the values of replicated types, and a single
+//! node has no peer to compare with. The node therefore records the changed values after each
+//! batch. A new build replays the log, and then replaces its own values with the recorded ones.
 
 use std::ops::Range;
 
@@ -11,43 +12,49 @@ use quorate_driver_api::StateHash;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
-/// The values that the steps of a program have left. This is stored, so it must not change.
+/// The values of replicated types that a build has computed since its last checkpoint. This is
+/// stored, so its format must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Results {
     /// The last applied batch.
     pub index: Index,
-    /// The results of the steps up to this index are missing. Either a checkpoint has them, or they
-    /// were too large.
+    /// `values` omits the changes up to this index. Either a checkpoint has them, or they were too
+    /// large to record.
     pub base: Index,
     pub(super) history: StateHash,
     /// The values that have changed after `base`, in the encoding of the application.
     pub values: Bytes,
 }
 
-/// How this build may replay the log that it has found.
+/// How this build may replay the log that it finds at startup, which another build may have
+/// written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Past {
-    /// The results of another build, which replace those of the replay.
+    /// The values that the previous build has recorded. They replace those that the replay
+    /// computes.
     pub taken: Option<Results>,
-    /// The batches whose steps it may run. Any other step fails the replay.
+    /// The batches whose steps this build may run again. A step in any other batch fails the
+    /// replay.
     pub replayable: Range<Index>,
-    /// The last index of that log.
+    /// The last index of the log at startup.
     pub end: Index,
 }
 
 impl Past {
-    /// Tells the operator what to do if the results of another build cannot be kept.
+    /// The advice for the operator if the results of the previous build cannot be preserved.
     pub const ADVICE: &str = "start the earlier program, and end it with `Node::close`. Or, to \
         apply the last commands again with the rules of this program, add the override \"replay\" \
         to the file CONSENT in the data directory";
 }
 
+/// Tracks which results a single node has recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
     /// `None` unless the shell keeps results.
     pub(crate) past: Option<Past>,
-    /// The index of the stored checkpoint, while the node is alone.
+    /// The index of the stored checkpoint, or `None` if the node has peers and so records nothing.
     pub(crate) checkpoint: Option<Index>,
-    /// The last step whose results the shell has. `None` if it has none.
+    /// The index of the last step whose results were passed to the shell. `None` if the shell has
+    /// no results.
     pub(crate) recorded: Option<Index>,
 }

@@ -28,7 +28,7 @@ pub use limits::SessionLimits;
 
 /// The sessions of one group.
 ///
-/// 1. A live session is never evicted to make room.
+/// 1. A live session is never evicted to free capacity.
 /// 2. A serial is in the table, or below `settled`, or was never decided.
 /// 3. A session ends with its close frame, or `idle_ms` of log time after its last frame.
 /// 4. The id of an ended session is remembered until `sessions_max` more sessions have ended.
@@ -255,7 +255,8 @@ impl Sessions {
         Some(session)
     }
 
-    /// Returns whether the frame's session has room for it, or `true` if the session is unknown.
+    /// Returns whether the frame's session has capacity for it, or `true` if the session is
+    /// unknown.
     pub(crate) fn has_capacity(&self, frame: &Frame) -> bool {
         // The oldest open serial always fits, which saves most callers a lookup.
         if frame.id.serial <= frame.settled {
@@ -378,7 +379,7 @@ mod tests {
 
     const START: (LogTime, ProtocolVersion) = (LogTime::ZERO, ProtocolVersion::NEWEST);
 
-    /// A table with room for two sessions, whose clients sign their open frames.
+    /// A table with capacity for two sessions, whose clients sign their open frames.
     struct Signed(Sessions, ProtocolVersion);
 
     impl Signed {

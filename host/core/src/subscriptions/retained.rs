@@ -11,7 +11,7 @@ use crate::log::progress::LogProgress;
 use crate::state::GroupState;
 use crate::subscriptions::output::SubscriptionEndReason;
 
-/// A view of the retained log and the kept frames.
+/// What subscribers can still read: the retained log, and the frames kept in the checkpoint.
 #[derive(Debug)]
 pub(crate) struct Retained<'a> {
     pub(crate) state: &'a GroupState,
@@ -59,18 +59,21 @@ impl Retained<'_> {
         }
     }
 
-    /// Returns the place after which the checkpoint and the log together have all frames.
+    /// Returns the index and slot after which every frame is in the checkpoint or in the log.
     fn kept_after(&self) -> Option<Place> {
         self.state.kept_after().filter(|_| self.has_kept())
     }
 
-    /// Returns whether a subscriber that is behind the log tries the checkpoint. That also helps
-    /// below protocol version 7, if the checkpoint covers no frame that the subscriber lacks.
+    /// Returns whether to read the checkpoint for a subscriber whose next batch is trimmed from the
+    /// log.
+    ///
+    /// Below protocol version 7 the checkpoint has no frames. It can still show that the trimmed
+    /// batches had no frame that the subscriber lacks.
     pub(super) const fn has_kept(&self) -> bool {
         self.state.keeps_frames() && self.checkpoint > 0
     }
 
-    /// Returns whether the log continues a snapshot that the state does not have yet.
+    /// Returns whether the log has been reset to a snapshot that the state has not restored yet.
     pub(super) const fn awaits_snapshot(&self) -> bool {
         self.log.is_installing() || self.log.first() > self.state.applied() + 1
     }
@@ -85,8 +88,9 @@ impl Retained<'_> {
         SubscribeError::Compacted { oldest, snapshot }
     }
 
-    /// Returns the oldest readable position, and the position of the newest checkpoint if its state
-    /// can replace frames.
+    /// Returns the oldest readable position, and the position of the newest checkpoint. The
+    /// checkpoint is omitted if the group keeps frames, because it then has no state from which a
+    /// subscriber could start.
     fn oldest(&self) -> (Position, Option<Position>) {
         let has_state = self.checkpoint > 0 && !self.state.keeps_frames();
         let snapshot = has_state.then(|| self.state.position_of(self.checkpoint, u32::MAX));

@@ -1,4 +1,4 @@
-//! Dates batches with calendar time, and bounds the dates of proposers that may lie.
+//! Dates batches with calendar time, and bounds the dates of proposers that may be Byzantine.
 //!
 //! Only a restore to a moment reads the dates. A wrong wall clock must therefore stop no group:
 //!
@@ -26,7 +26,7 @@ const UNDATED_FOR: Duration = Duration::from_secs(60);
 pub(crate) struct Calendar {
     /// The wall clock at this turn; `None` if the shell has none.
     reading: Option<CalendarTime>,
-    /// Whether proposers may lie.
+    /// Whether proposers may be Byzantine.
     is_doubting: bool,
     /// The last index with a misdated candidate, and when the first one was checked.
     misdated: Option<(Index, Now)>,

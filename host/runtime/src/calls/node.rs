@@ -1,4 +1,4 @@
-//! A node: the [`Backend`] in front of its inbox.
+//! A running node: implements [`Backend`] by sending commands to the inbox of its event loop.
 
 mod history_id;
 mod propose;
@@ -65,7 +65,7 @@ impl From<UnknownGroup> for AdminError {
 /// One node with its groups.
 #[derive(Debug)]
 pub(crate) struct HostNode {
-    /// For the sessions in which the node itself proposes.
+    /// A reference to this node, for the sessions that it opens to propose frames of its own.
     pub(crate) this: Weak<Self>,
     pub(crate) node: NodeId,
     pub(crate) driver: &'static str,
@@ -432,8 +432,8 @@ impl Admin for HostNode {
             passed.map_err(BackupSourceError::new)?;
         }
         let source = self.backups.begin(&request, within).await?;
-        // A backup with local consistency skips the confirmation, so that it works without a
-        // majority.
+        // Wait until the members have confirmed this node's history. A backup with local
+        // consistency skips this, so that it works without a majority.
         for group in (0..self.groups as usize).filter(|_| request.consistency != Consistency::Local)
         {
             let deadline = self.deadline(within);

@@ -97,7 +97,7 @@ impl Task<'_> {
                 SubscriptionEvent::Chunk(chunk, replies) => {
                     let (frames, replies) = (&chunk.frames, replies.as_deref());
                     if let Some((index, error)) = departs(frames) {
-                        // The handler's cursor stays before the move, so that a restart meets this
+                        // The handler's cursor stays before the move, so that a restart hits this
                         // error again. Only the `SubscriptionEnd` that reports the move has a later
                         // cursor.
                         let count = frames.partition_point(|it| it.position.index < index);
@@ -127,8 +127,9 @@ impl Task<'_> {
         }
     }
 
-    /// Calls the handler without frames if the node closes. The handler may flush on that call, and
-    /// a driver switch needs the newest cursor.
+    /// Passes the final cursor to the handler, without frames, if the subscription was cancelled,
+    /// as when the node closes. The handler can then persist that cursor, which a driver switch
+    /// needs.
     async fn last_call(&mut self, end: SubscriptionEnd) -> SubscriptionEnd {
         let SubscriptionEnd::Cancelled { cursor } = &end else { return end };
         self.given = cursor.clone();

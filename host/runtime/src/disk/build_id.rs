@@ -16,17 +16,18 @@ const HEAD_BYTES: u64 = 256 << 10;
 /// The notes of an ELF file follow its headers, within this many bytes.
 const NOTES_BYTES: usize = 4 << 10;
 
-/// The id of the executable or library that has this code. If that cannot be read, the id is
-/// random, so that it differs from all others.
+/// Identifies this build, by a hash of the executable or shared library that contains this code. If
+/// that file cannot be read, the id is random, so that it matches no other build.
 pub(crate) static BUILD: LazyLock<u64> = LazyLock::new(|| {
-    // The second path works even after an upgrade has replaced the file.
+    // `/proc/self/exe` works even after an upgrade has replaced the executable.
     let path = library().unwrap_or_else(|| "/proc/self/exe".into());
     let file = File::open(path).or_else(|_| File::open(current_exe()?));
     let id = file.and_then(|file| identify(file.metadata()?.len(), file));
     id.unwrap_or_else(|_| RandomState::new().hash_one(()))
 });
 
-/// Returns the shared library that has this code, as in an extension of an interpreter.
+/// Returns the shared library that contains this code, such as a Python extension module. Returns
+/// `None` if the code is part of the executable.
 fn library() -> Option<PathBuf> {
     let (maps, code) = (read_to_string("/proc/self/maps").ok()?, (library as *const ()).addr());
     let path = maps.lines().find_map(|line| {

@@ -1,10 +1,10 @@
 //! What a node does about corrupt files. Decision 0078 has the rules.
 //!
-//! [`policy`] decides whether a node gives up data. These modules gather its facts, and act:
+//! [`policy`] decides whether a node discards data. These modules gather its inputs, and act:
 //!
 //! ```text
 //!   running --scrub, checkpoint_query--> asks to be opened again, or advises the operator
-//!   start --opening--> mends the files, or marks the directory and fails
+//!   start --opening--> repairs the files, or marks the directory and fails
 //!   next start --damaged_node, quorum_query--> sets all data aside
 //! ```
 

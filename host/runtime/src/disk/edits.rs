@@ -1,9 +1,13 @@
-//! Guards stored values against a changed program, in a start, a snapshot and all offline work.
+//! Protects stored values from code changes. The checks run at startup, when a snapshot is
+//! installed, and in all offline commands.
 //!
-//! 1. A program that would lose a stored field is refused, and so is data that lacks one.
-//! 2. A single node keeps the [results](results) of its acknowledged commands.
+//! 1. The node refuses a build that would lose a stored field. It also refuses data from which
+//!    another build has dropped a field.
+//! 2. A single node records the [results](results) of acknowledged commands, so that a new build
+//!    does not recompute them differently.
 //!
-//! The operator overrides a refusal with its id, in the file `CONSENT` or in the settings.
+//! Each refusal names an id. To override the refusal, the operator adds that id to the file
+//! `CONSENT` or to the settings.
 
 pub(crate) mod copy;
 mod drops;
@@ -35,12 +39,13 @@ use crate::offline::unreplayable;
 /// The override that lets another build apply acknowledged commands again.
 const REPLAY: &str = "replay";
 
-/// How the program differs from the stored values of one group.
+/// How the types of this build differ from the stored values of one group.
 #[derive(Debug)]
 pub(crate) struct Found {
     group: GroupId,
     checkpoint: Index,
-    /// The index of the newest values, which are those of the checkpoint unless some are taken.
+    /// The index of the newest stored values: that of the previous build's recorded results if they
+    /// are adopted, and otherwise `checkpoint`.
     newest: Index,
     edits: Vec<Edit>,
     /// Whether the replay may need the override [`REPLAY`].
@@ -48,25 +53,27 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// `application` has just restored this checkpoint.
+    /// Collects the differences from an `application` that has just restored `checkpoint`.
     pub(crate) fn new(group: GroupId, checkpoint: Index, application: &dyn Application) -> Self {
         let edits = application.edits();
         Self { group, checkpoint, newest: checkpoint, edits, may_lose_results: false }
     }
 
-    /// `replica` has just restored its checkpoint.
+    /// Collects the differences from a `replica` that has just restored its checkpoint. Returns
+    /// `None` if it has no replicated types.
     pub(crate) fn of_replica(replica: &mut ReplayReplica) -> Option<Self> {
         let position = replica.position();
         Some(Self::new(position.group, position.index, replica.application()?))
     }
 }
 
-/// The records about edits in one data directory.
+/// Checks this build against the stored values of one data directory.
 #[derive(Debug)]
 pub(crate) struct Edits {
     root: Arc<dyn Disk>,
     files: Inventory,
-    /// This run, without its program and its checkpoint.
+    /// Identifies this process in results files. `plan` adds each group's program hash and
+    /// checkpoint index.
     run: Owner,
     /// The overrides in the settings, and those in the file.
     overrides: [BTreeSet<String>; 2],
@@ -88,11 +95,12 @@ impl Edits {
         })
     }
 
-    /// Adds the override [`REPLAY`], which that for other outcomes includes.
+    /// Adds the override [`REPLAY`]. An operator who accepts other outcomes also accepts a replay.
     pub(crate) fn allow_replay(&mut self) {
         self.overrides[0].insert(REPLAY.into());
     }
 
+    /// Returns whether a release before 0.2.0 ran last, which leaves the results files stale.
     fn follows_older_release(&self) -> bool {
         matches!(self.files.read(OLDER_RELEASE), Ok(Some(_)))
     }
@@ -101,7 +109,8 @@ impl Edits {
         self.overrides.iter().any(|ids| ids.contains(id))
     }
 
-    /// Tells a core that has just opened how to replay its log. Returns `None` if it has no types.
+    /// Configures how a newly opened core replays its log. Returns the differences to check and the
+    /// group's results file, or `None` if the core has no replicated types.
     pub(crate) fn prepare<C: Responders>(
         &self,
         core: &mut HostCore<C>,
@@ -122,7 +131,8 @@ impl Edits {
         is_alone: bool,
     ) -> Result<(Found, Past, Owner), OpenError> {
         let (checkpoint, end) = (log.start() - 1, *log.end());
-        // An unreadable file counts as one without any intact part.
+        // Treat an unreadable results file as corrupt, not as missing: a missing file would allow
+        // any replay.
         let bytes = self.files.read(&results_file(group)).unwrap_or(Some(Vec::new()));
         let bytes = bytes.filter(|_| is_alone && !self.follows_older_release());
         let build = self.run.build ^ application.program();
@@ -155,7 +165,8 @@ impl Edits {
         Ok((found, past, own))
     }
 
-    /// Fails if a start with these machines would refuse the stored `groups`. It writes nothing.
+    /// Runs the startup checks on the stored `groups` with the state machines from `machine`, and
+    /// fails if a real start would. Writes nothing.
     pub(crate) fn rehearse(
         &self,
         groups: &[GroupStores],
@@ -170,7 +181,8 @@ impl Edits {
             let mut checkpoint = stored.checkpoint()?;
             let checkpoint = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
             let mut replica = ReplayReplica::new(group, machine, checkpoint)?;
-            // Only a single node has a file of results.
+            // Plan as a single node. A member of a cluster has no results file, so its plan is the
+            // same.
             let (found, past, _) =
                 self.plan((group, log.clone()), replica.application().expect("checked"), true)?;
             let is_guarded = found.may_lose_results || past.taken.is_some();
@@ -183,19 +195,24 @@ impl Edits {
         self.check_offline(&all)
     }
 
-    /// Judges data that goes on as a single node, and whose caller keeps the original.
+    /// Checks data for an offline command. The rules for a single node apply, and no safety copy is
+    /// made, because the caller keeps the original.
     pub(crate) fn check_offline(&self, found: &[Found]) -> Result<(), OpenError> {
         self.judge(found, true, false).map(drop)
     }
 
-    /// Judges a snapshot. It needs no copy, because its sender has the data.
+    /// Checks a received snapshot. An override needs no safety copy, because the sender still has
+    /// the data.
     pub(crate) fn check_snapshot(&self, found: &[Found]) -> Result<(), OpenError> {
         self.judge(found, false, true)?;
         self.record_drops(found, true)
     }
 
-    /// Judges a start, and copies the data before an override. On a real disk, `place` has the
-    /// directory, its path, and the bytes that the copy must leave free.
+    /// Checks the data at startup. If an override lets the start lose data, this first tries to
+    /// make a safety copy.
+    ///
+    /// `place` holds the data directory, its path, and the bytes that the copy must leave free. It
+    /// is `None` without a real disk, and no copy is made then.
     pub(crate) fn check_start(
         &self,
         found: &[Found],
@@ -203,7 +220,8 @@ impl Edits {
         place: Option<(&DataDir, &Path, u64)>,
     ) -> Result<(), OpenError> {
         let loses_fields = self.judge(found, is_alone, false)?;
-        // A `replay` in the settings is for good, and would make a copy at each deployment.
+        // Only a `replay` in the file causes a copy. A `replay` in the settings is permanent, and
+        // would cause one at each deployment.
         let replays_once = self.overrides[1].contains(REPLAY);
         let is_overridden =
             loses_fields || replays_once && found.iter().any(|it| it.may_lose_results);
@@ -233,7 +251,7 @@ impl Edits {
         Ok(())
     }
 
-    /// Records what the next checkpoints will lack.
+    /// Records which fields this build drops, because the next checkpoints will lack them.
     pub(crate) fn remember(&self, found: &[Found]) -> Result<(), OpenError> {
         self.record_drops(found, false)
     }
@@ -251,22 +269,25 @@ impl Edits {
         Ok(())
     }
 
-    /// Returns whether the program needs an override that it has.
+    /// Fails if data would be lost, or is missing, and no override allows that. Returns whether an
+    /// override was used.
     fn judge(&self, found: &[Found], is_alone: bool, is_snapshot: bool) -> Result<bool, OpenError> {
         let (mut is_overridden, mut refused, mut lacking) = (false, None, BTreeSet::new());
         for Found { group, newest, edits, .. } in found {
             let drops = self.drops(*group)?;
             for edit in edits {
                 let dropped_for = drops.missed_by(edit, *newest, is_snapshot);
-                // A checkpoint has each value as its writer encodes it. So if the active program
-                // must fill a field with its default, another program has left it out.
+                // A checkpoint has every field that its writer encodes. So if this build has the
+                // active shape and must still fill a field with its default, another build has
+                // dropped it.
                 let lacks_data = dropped_for.is_some()
                     || edit.program == Program::Active && !edit.filled.is_empty();
                 if !lacks_data && edit.lost.is_empty() && edit.unwritten.is_empty() {
                     continue;
                 }
                 let id = refusal::override_id(edit, dropped_for);
-                // Two members that lack data would outvote the one that has it.
+                // Only a single node may override missing data. In a cluster, two members that lack
+                // the data would outvote the member that has it.
                 if self.allows(&id) && (is_alone || !lacks_data) {
                     is_overridden = true;
                 } else {

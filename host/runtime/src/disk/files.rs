@@ -76,7 +76,7 @@ pub(crate) fn check(config: &HostConfig) -> Result<(), OpenError> {
 /// Why the stores are opened.
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose<'a> {
-    /// The node starts, and mends damaged files. The driver is given if it can get snapshots.
+    /// The node starts, and repairs corrupt files. The driver is given if it can get snapshots.
     Start(Option<&'a dyn ConfiguredDriver>),
     /// A command works on the stopped node.
     Offline(DataMode),

@@ -1,4 +1,4 @@
-//! Keeps an empty group from founding a second cluster.
+//! Keeps a node that has lost its data from creating a second cluster.
 
 use quorate_driver_api::Founder;
 use quorate_host_core::GroupStores;
@@ -6,16 +6,19 @@ use quorate_replicator::{Env, NodeId, OpenError};
 
 use crate::HostConfig;
 
-/// Decides for each group of a starting node, in their order, whether it may found a cluster.
+/// Decides whether each group of a starting node may create (*found*) a new cluster. Ask for the
+/// groups in ascending order.
 pub(crate) struct Founding<'a> {
-    /// `None` if the node needs no permit, or is no founder.
+    /// Checks the permit to found a cluster. `None` if the node needs no permit, or is not a
+    /// founder.
     founder: Option<&'a Founder>,
     node: NodeId,
     is_lone_founder: bool,
     /// The id of the data directory.
     directory: [u8; 16],
     is_cluster_new: bool,
-    /// Why the first refused group waits to be added.
+    /// The status message that explains why the node has not founded a cluster, and waits to be
+    /// added to one.
     pub(crate) refusal: Option<String>,
 }
 
@@ -31,15 +34,19 @@ impl<'a> Founding<'a> {
         }
     }
 
-    /// Returns whether a home group with this `stored` data opens with the configured founders.
+    /// Returns whether one of the cluster's original groups may open with the configured founders
+    /// as its members. A group with `stored` data always may. For an empty group, the `Founder`
+    /// decides.
     pub(crate) fn allows_home(&mut self, stored: &GroupStores) -> Result<bool, OpenError> {
         let Some(founder) = self.founder else { return Ok(true) };
         let founds = match self.is_lone_founder {
             true => founder.founds_with(&self.directory),
             false => founder.founds_with_others(),
         };
-        // Restored or copied data has now used up the permit, too. If the files are unusable, they
-        // let no other directory found either.
+        // A group with data needs no permit. For a sole founder, the call above still uses the
+        // permit up, so that an empty directory cannot found a second cluster beside restored or
+        // copied data. Its error is harmless: unusable permit files let no other directory found
+        // one either.
         if !is_empty(stored) {
             return Ok(true);
         }
@@ -53,8 +60,11 @@ impl<'a> Founding<'a> {
         Ok(self.is_cluster_new)
     }
 
-    /// Like [`allows_home`](Self::allows_home), for an added group. A member needs no permit for
-    /// that, but founds it alone only if it `is_alone` in the first group.
+    /// Like [`allows_home`](Self::allows_home), for a group that was added to the cluster later.
+    ///
+    /// An existing member needs no permit for an added group. But a sole founder may create the
+    /// group only while it `is_alone` in the first group, or the new group would exclude the
+    /// members that have joined since.
     pub(crate) fn allows_added(&mut self, stored: &GroupStores, is_alone: bool) -> bool {
         if self.founder.is_none() || !is_empty(stored) {
             return true;

@@ -114,8 +114,9 @@ impl Room {
         self.expire();
     }
 
-    /// Sets whether the node keeps its reserve, rather than fill the disk with a state that is too
-    /// large. It needs that room for a snapshot once the state has shrunk.
+    /// Sets whether checkpoints must leave a reserve of free space, instead of filling the disk
+    /// with a state that is too large for it. Once the peers have shrunk the state, the node needs
+    /// that reserve to receive a snapshot.
     pub(crate) fn keep_reserve(&mut self, keeps: bool) {
         if std::mem::replace(&mut self.keeps_reserve, keeps) != keeps {
             let stores = self.stores.iter().filter_map(Weak::upgrade);
@@ -173,7 +174,7 @@ impl Room {
     }
 
     /// Decides, limits the log, and returns the metrics. The caller performs the other
-    /// [`actions`](Self::actions). The groups in `needs_log` have a damaged checkpoint.
+    /// [`actions`](Self::actions). The groups in `needs_log` have a corrupt checkpoint.
     pub(crate) fn decide(
         &mut self,
         now: Duration,

@@ -1,4 +1,5 @@
-//! What a node tells its peers with each heartbeat, unless all is well.
+//! The disk problems that a node reports to its peers with each heartbeat. A healthy node sends
+//! none.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use quorate_replicator::NodeId;
 
 use super::policy::Shortage;
 
-// These begin the messages. Older programs drop an unknown one as a packet of an unknown version.
+// The prefixes of the messages. An older build drops a message with an unknown prefix, as it would
+// a packet of an unknown version.
 const ROOM: &[u8] = b"room";
 const FLUSHES: &[u8] = b"flushes";
 const STALLED: &[u8] = b"stalled";
@@ -15,14 +17,16 @@ const BEHIND: &[u8] = b"behind";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskCondition {
+    /// The sender's lack of disk space.
     Shortage(Shortage),
     /// The longest of the sender's recent flushes.
     Flushes(Duration),
     /// The sender's running flush has exceeded the stall timeout.
     Stalled,
-    /// This node lags in a group. Under Raft, only the leader of the group can see that.
+    /// The named node lags in some group. Under Raft, only the leader of the group can see that.
     Behind(NodeId),
-    /// A group of the sender has stopped. A packet of that group says so.
+    /// A group of the sender has stopped. This has no encoding here, because it arrives as a packet
+    /// of that group.
     Stopped,
 }
 
@@ -41,7 +45,7 @@ impl DiskCondition {
         Some(message.into())
     }
 
-    /// Returns `None` for any other message.
+    /// Decodes a report. Returns `None` if `message` is something else.
     pub(crate) fn decode(message: &[u8]) -> Option<Self> {
         if message.starts_with(STALLED) {
             return Some(Self::Stalled);

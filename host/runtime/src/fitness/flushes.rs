@@ -7,20 +7,23 @@ use quorate_storage::Seq;
 
 use super::policy::SlowLog;
 
-/// A node reports flushes that take at least this part of the stall timeout.
+/// A node reports its flush time to its peers once that reaches the stall timeout divided by this.
 const REPORTED_PARTS: u32 = 8;
 
-/// For how many stall timeouts an idle disk stays slow. It would otherwise look healthy between
-/// any two flushes, and attract clients again.
+/// After a slow flush, an idle disk counts as slow for this many stall timeouts. It would otherwise
+/// look healthy between any two flushes, and attract clients again.
 const IDLE_TIMEOUTS: u32 = 5;
 
-/// A write can take this many flushes: it may follow maintenance, and begin a segment.
+/// The most flushes that one write can wait for, if it follows log maintenance and begins a new
+/// segment.
 const FLUSHES_PER_WRITE_MAX: u32 = 6;
 
-/// Flush times vary. A node reports the longest of this many flushes, unless they are older than
-/// [`REPORTED_FOR`]. It compares the shortest of its last [`COMPARED_FLUSHES`] with such a report.
+/// A node reports the longest of this many recent flushes, because flush times vary.
 const REPORTED_FLUSHES: usize = 8;
+/// Older flushes are left out of the report, except for the latest one.
 const REPORTED_FOR: Duration = Duration::from_secs(30);
+/// A node compares the shortest of this many of its own flushes with a peer's report. One outlier
+/// therefore does not make the peer look faster.
 const COMPARED_FLUSHES: usize = 3;
 
 #[derive(Debug)]
@@ -45,8 +48,8 @@ struct Flush {
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     since: Duration,
-    /// The write that has ended an idle period. A flush without it has begun earlier, so its time
-    /// is unknown.
+    /// The group and sequence number of the write that began this wait, if the log was idle before.
+    /// A flush that does not cover this write began earlier, so it cannot be timed.
     first: Option<(usize, Seq)>,
 }
 
@@ -71,7 +74,7 @@ impl Flushes {
         if first.is_some_and(|(of, first)| of != group || seq < first) {
             return;
         }
-        // One flush ends the writes of many groups, in the same round.
+        // One flush completes the writes of many groups in the same round. Count it only once.
         if first.is_some() || since < now {
             self.last.rotate_right(1);
             self.last[0] = Flush { time: now - since, ended_at: now };
@@ -85,7 +88,7 @@ impl Flushes {
         (self.awaiting_groups, self.wait) = (0, None);
     }
 
-    /// Forgets the wait so far, because the log has had no room for the writes.
+    /// Restarts the timer, because the writes have waited for disk space and not for a flush.
     pub(crate) fn restart_wait(&mut self, now: Duration) {
         self.wait.iter_mut().for_each(|wait| wait.since = now);
     }
@@ -115,6 +118,7 @@ impl Flushes {
         self.wait.is_some() || self.slow_log(now).is_some()
     }
 
+    /// Returns `Some` if the running flush, or a recent last one, has exceeded the stall timeout.
     pub(super) fn slow_log(&self, now: Duration) -> Option<SlowLog> {
         let (waited, Flush { time, ended_at }) = (self.waited(now), self.last[0]);
         let is_recent = || now - ended_at < self.timeout.saturating_mul(IDLE_TIMEOUTS);

@@ -1,13 +1,14 @@
 //! Decides whether a node takes writes, leads, and is ready. It has no clock and does no I/O.
 //!
-//! 1. Only a peer that is heard and has caught up can serve.
-//! 2. A node takes ordinary writes only if voters that can serve and have room form a quorum. A
-//!    follower cannot refuse what its leader has decided, so the others would otherwise fill its
-//!    reserve, and then not even a delete could be decided.
-//! 3. A node in trouble gives up its role and its readiness only if a quorum can do better without
-//!    it. Shared storage slows all nodes at once, and replicas fill their volumes together.
-//!    A node that is out of space passes its role to any peer with room.
-//! 4. What has not passed after [`PATIENCE`] stall timeouts counts as lasting.
+//! 1. A peer counts as able to serve only if it is alive and has caught up.
+//! 2. A node takes ordinary writes only if the voters that can serve and have free space form a
+//!    quorum. A follower cannot refuse what its leader has decided. Without this rule, writes
+//!    through other nodes would fill its reserve, until not even a delete could be decided.
+//! 3. A node with a full or slow disk hands over leadership and reports not ready only if a quorum
+//!    can do better without it. Often none can: shared storage slows all nodes at once, and
+//!    replicas fill their volumes together. As an exception, a leader that is out of space hands
+//!    over to any peer with free space.
+//! 4. A problem that persists for [`PATIENCE`] stall timeouts counts as lasting.
 
 use std::time::Duration;
 
@@ -17,38 +18,39 @@ use quorate_replicator::{GroupStatus, NodeId};
 /// For how many stall timeouts a node waits for a flush, a checkpoint, a peer or a successor.
 const PATIENCE: u32 = 30;
 
+/// How badly a node lacks disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shortage {
     #[default]
     None = 0,
-    /// It should end by itself, so writes wait.
+    /// The shortage should end by itself, so writes wait.
     Passing = 1,
-    /// Ordinary writes are refused.
+    /// The shortage is not expected to end by itself, so ordinary writes are refused.
     Lasting = 2,
 }
 
-/// What a node knows.
+/// The inputs of the policy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts<'a> {
     pub(super) node: NodeId,
-    /// Its members are the voters.
+    /// The status of the first group, whose members count as the voters.
     pub(super) group: &'a GroupStatus,
     pub(super) stall_timeout: Duration,
     /// The node's own shortage, and for how long it has had any.
     pub(super) shortage: Shortage,
     pub(super) short_for: Duration,
-    /// For how long its own shortage, or that of its peers, has kept it from taking writes.
+    /// How long the node has taken no writes, because of its own shortage or that of its peers.
     pub(super) full_for: Duration,
-    /// For how long it has been installing a snapshot.
+    /// How long the node has been installing a snapshot.
     pub(super) installing_for: Duration,
     /// The time since its last snapshot was installed, or since it started.
     pub(super) since_snapshot: Duration,
-    /// Whether a leader says that it lags.
+    /// Whether a leader reports that this node lags.
     pub(super) is_behind: bool,
-    /// Whether the last verdict has found the node dispensable.
+    /// `Verdict::is_dispensable` of the previous verdict.
     pub(super) was_dispensable: bool,
     pub(super) slow_log: Option<SlowLog>,
-    /// The peers that it hears, and whose groups all run.
+    /// The peers that are alive, except those with a stopped group.
     pub(super) peers: &'a [Peer],
 }
 
@@ -57,7 +59,7 @@ pub(super) struct Facts<'a> {
 pub(super) struct SlowLog {
     /// How long the running flush has taken.
     pub(super) waited: Duration,
-    /// A peer with shorter flushes is clearly faster.
+    /// A peer whose flush time is below this counts as clearly faster than this node.
     pub(super) beaten_below: Duration,
 }
 
@@ -66,7 +68,7 @@ pub(super) struct Peer {
     pub(super) node: NodeId,
     pub(super) shortage: Shortage,
     pub(super) flush_time: Duration,
-    /// Whether it stores nothing at the moment, because a flush takes so long.
+    /// Whether the peer's running flush has exceeded the stall timeout.
     pub(super) is_stalled: bool,
     pub(super) is_behind: bool,
 }
@@ -75,23 +77,26 @@ pub(super) struct Peer {
 pub(crate) struct Verdict {
     /// The shortage that the node reports to its peers.
     pub(crate) own: Shortage,
-    /// The shortage that ordinary writes meet at this node.
+    /// The shortage that decides whether this node takes, delays or refuses ordinary writes. It
+    /// also reflects the shortages of the other voters.
     pub(crate) writes: Shortage,
-    /// A peer whose lack of space leaves no quorum with room.
+    /// A voter whose shortage is a reason why no quorum has free space.
     pub(crate) full_voter: Option<NodeId>,
-    /// The peers to hand over to, the fastest first.
+    /// The peers to which this node should transfer its leadership, best first. Empty if it should
+    /// keep leading.
     pub(crate) successors: Vec<NodeId>,
-    /// Whether no hand-over has worked in time, so that a leader must step down.
+    /// Whether the problem has lasted so long that a leader must step down, instead of waiting for
+    /// a transfer.
     pub(crate) must_step_down: bool,
     pub(crate) is_out_of_space: bool,
-    /// Whether a quorum with room has gone on without this node during its shortage. The state may
-    /// then be far too large for it, unless it has caught up.
+    /// Whether a quorum with free space has continued without this node during its shortage. The
+    /// state may then have grown far beyond this node's disk, so the node keeps its reserve.
     pub(super) is_dispensable: bool,
-    /// Whether a checkpoint may take the room that a snapshot would need, because the peers depend
-    /// on this node.
+    /// Whether a checkpoint may use the space reserved for receiving a snapshot. That is allowed
+    /// when the peers depend on this node.
     pub(crate) spends_reserve: bool,
-    /// Whether the peers have gone on for long, also after the last snapshot. A group that cannot
-    /// store its log then needs another.
+    /// Whether the peers have continued without this node for a long time, even since its last
+    /// snapshot. A group that cannot store its log should then request a new snapshot.
     pub(crate) is_left_behind: bool,
     pub(crate) install_hangs: bool,
     pub(crate) log: LogSpeed,
@@ -101,11 +106,11 @@ pub(crate) struct Verdict {
 pub(crate) enum LogSpeed {
     #[default]
     Usual,
-    /// The node stays ready, because no quorum is much faster.
+    /// The log is slow, but no quorum is much faster, so the node stays ready.
     Slow,
-    /// A quorum is much faster.
+    /// The log is slow, and a quorum of peers can do better.
     Outpaced,
-    /// A flush does not end.
+    /// The running flush has exceeded `PATIENCE` stall timeouts.
     Hanging,
 }
 
@@ -130,17 +135,19 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     let is_better = |peer: &Peer| match peer.shortage {
         _ if peer.is_behind => false,
         Shortage::None => is_faster(peer) || peer.flush_time < held_for,
-        // It still decides deletes.
+        // A peer that is short of space can still decide deletes, unlike a node whose log hangs.
         _ => is_faster(peer) && hangs,
     };
     let mut better = Vec::from_iter(peers.iter().filter(|peer| is_better(peer)));
     let yields = facts.has_quorum(false, is_better);
-    // A full leader may be unable to store even a delete. As a follower, it may not have to.
+    // A full leader hands over even if no quorum can do better. It may be unable to store even a
+    // delete, while the others may be able to decide that delete with it as a follower.
     if !(yields || own == Shortage::Lasting && facts.has_quorum(true, |_| true)) {
         better.clear();
     }
     better.sort_by_key(|peer| (peer.shortage, peer.flush_time, peer.node));
-    // Nodes that fill up together hear of each other only a moment later.
+    // Wait a moment before trusting that the peers have space. If all nodes fill up together, their
+    // reports arrive a little later.
     let peers_go_on = short_for > stall_timeout / 2 && facts.has_quorum(false, Peer::has_room);
     let is_needed = short_for > patience && facts.completes_quorum();
     let is_dispensable =
@@ -178,7 +185,8 @@ impl Peer {
 }
 
 impl Facts<'_> {
-    /// Returns whether the peers that `count` form a quorum, with this node or without it.
+    /// Returns whether the peers for which `count` is true form a quorum. `with_self` adds this
+    /// node's vote.
     fn has_quorum(&self, with_self: bool, count: impl Fn(&Peer) -> bool) -> bool {
         let is_up = |voter| match self.peers.iter().find(|peer| peer.node == voter) {
             Some(peer) => count(peer),
@@ -197,12 +205,12 @@ impl Facts<'_> {
             && !self.has_quorum(false, |it| can_serve(it) && it.shortage != Shortage::Lasting)
     }
 
-    /// Returns the shortage of the quorum with the most room, and a peer that causes it.
+    /// Returns the shortage of the quorum with the most free space, and a peer that causes it.
     fn shortage_of_quorum(&self, own: Shortage) -> (Shortage, Option<NodeId>) {
         let is_short = |it: &&Peer| it.shortage != Shortage::None;
         let voters = self.peers.iter().filter(|peer| self.group.members.contains(&peer.node));
         let fullest = voters.filter(is_short).max_by_key(|it| it.shortage).map(|it| it.node);
-        // Without any quorum, space is not what writes lack.
+        // If too few voters are alive for any quorum, writes fail for that reason, not for space.
         if fullest.is_none()
             || !self.has_quorum(true, |_| true)
             || self.has_quorum(own == Shortage::None, Peer::has_room)

@@ -202,7 +202,8 @@ impl<'a> GroupLog<'a> {
         let (mut next, mut has_proofs) = (first, false);
         while next <= log.last {
             for (entry, is_proved) in log.read(next)? {
-                // A proposal without a proof is undecided, and its hash may be a lie.
+                // A proposal without a proof is undecided, and a Byzantine proposer may have forged
+                // its hash.
                 if has_proofs && !is_proved {
                     log.last = entry.index - 1;
                     break;

@@ -58,7 +58,7 @@ pub struct DataDirInfo {
     pub added_groups: u32,
     /// The name of the state machine that stored the state; empty if an early version wrote it.
     pub machine: String,
-    /// Whether the node has found damage, and has not started since.
+    /// Whether the node has found corruption, and has not started since.
     pub is_damaged: bool,
 }
 
@@ -101,7 +101,7 @@ pub struct SwitchOptions {
     pub from_this_replica: bool,
     /// Where to back up the directory before the switch. The path must not exist, or must be an
     /// empty directory. The default is the data directory's path plus `.before-switch-N`, with the
-    /// first free N from 1. It lies inside the data directory if that is the root of a volume, if
+    /// first free N from 1. It is inside the data directory if that is the root of a volume, if
     /// its parent cannot be written, or if a single node only accepts other outcomes.
     pub backup: Option<PathBuf>,
     /// Also accepts the current driver as the new one. With `from_this_replica`, this recovers from

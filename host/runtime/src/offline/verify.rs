@@ -48,7 +48,8 @@ pub struct VerifyReport {
     /// log go unnoticed.
     pub has_inventory: bool,
     /// Why this program does not reproduce the batches up to the checkpoint, although they are
-    /// intact. An edit of a type or a database causes that. A start does not replay these batches.
+    /// intact. A code change in a type or a database causes that. A start does not replay these
+    /// batches.
     pub outdated_log: Option<String>,
 }
 
@@ -198,7 +199,7 @@ impl Offline<'_> {
         let mut effects = Effects::default();
         while core.turn(Duration::ZERO, &mut effects) {}
         match (core.faulted(), core.other_outcomes()) {
-            // The start of the node names the way out, if it meets this difference at all.
+            // If the node hits this difference at startup, its error names the remedy.
             (Some(_), Some(other)) if has_application => Err(unreplayable(other)),
             (Some(cause), _) => Err(unreplayable(cause)),
             (None, _) => Ok(core.status()),

@@ -96,7 +96,7 @@ impl Network {
         }
     }
 
-    /// Returns when to call [`retry`](Self::retry), if packets wait for room in the transport.
+    /// Returns when to call [`retry`](Self::retry), if packets wait for capacity in the transport.
     pub(crate) fn retry_at(&self) -> Option<Duration> {
         self.overflow.wake_at()
     }
@@ -131,9 +131,8 @@ impl Network {
         self.peers().filter(|peer| self.liveness.is_alive(*peer)).collect()
     }
 
-    /// Periodically announces that this process is alive, which of its groups have stopped, and the
-    /// `reports` of its troubles. Disconnects removed members, and returns the peers that have gone
-    /// silent.
+    /// Sends the periodic heartbeat, with the `stopped` groups and the `reports` of disk problems.
+    /// Also disconnects removed members. Returns the peers that have gone silent.
     pub(crate) fn tick(
         &mut self,
         now: Duration,
@@ -300,12 +299,13 @@ impl Inbound for Receiver {
     async fn message(&self, from: NodeId, channel: Channel, message: Bytes) {
         let Ok((group, packet)) = Packet::decode(&message) else {
             match DiskCondition::decode(&message) {
-                // A liar could slander a peer. Validators see each other's progress themselves.
+                // A Byzantine node could falsely report another peer as lagging. Validators need no
+                // such report, because they see each other's progress themselves.
                 Some(DiskCondition::Behind(node)) if self.may_members_lie && node != from => return,
                 Some(trouble) => return self.inbox.report(Command::PeerTrouble(from, trouble)),
                 None => {}
             }
-            // The message is either a query or an answer about damage, or it comes from another
+            // The message is either a query or an answer about corruption, or it comes from another
             // version or a faulty node.
             self.answerer.shared.checkpoint_query().receive(from, &message);
             Box::pin(self.answerer.answer(from, &message, &self.runtime)).await;

@@ -1,4 +1,4 @@
-//! Holds the packets for which the queue of a connected peer has no room.
+//! Holds the packets that do not fit in the queue of a connected peer.
 //!
 //! Dropping one would cost more than that packet: the receiver discards all that follow the gap.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_replicator::{Channel, NodeId, PeerState, SendError, Transport};
 
-/// A transport does not report when it has room again.
+/// A transport does not report when it has capacity again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The bytes that one group, and all groups, may have in one backlog. Further packets are dropped.

@@ -89,14 +89,14 @@ impl Snapshots {
         }
     }
 
-    /// Returns whether a complete snapshot of the group is not installed yet.
+    /// Returns whether the group has received a complete snapshot that is not installed yet.
     pub(crate) fn has_staged(&self, group: GroupId) -> bool {
         let side = self.shared.group(group);
         side.is_ok_and(|it| matches!(*it.incoming(), Incoming::Staged(_) | Incoming::Installing(_)))
     }
 
-    /// Like [`lose_state`](Self::lose_state), for a group that is out of space. Its snapshot need
-    /// not leave the usual room for the log, because it replaces that log.
+    /// Like [`lose_state`](Self::lose_state), for a group that is out of disk space. The snapshot
+    /// need not leave the usual free space for the log, because it replaces that log.
     pub(crate) fn await_without_room(&self, group: GroupId) {
         self.lose_state(group);
         if let Ok(side) = self.shared.group(group) {
@@ -110,7 +110,7 @@ impl Snapshots {
         Arc::clone(&self.shared.lacks_room)
     }
 
-    /// Returns a number that rises to the free space that a refused snapshot lacks.
+    /// Returns a counter of the additional free bytes that a refused snapshot would have needed.
     pub(crate) fn lacking_bytes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.shared.lacking_bytes)
     }

@@ -9,7 +9,7 @@ impl Rounds {
     /// shutdown.
     pub(super) fn begin_close(&mut self, now: Duration) {
         self.shared.status_cache().closing = true;
-        // Only a node on disk has a room.
+        // Only a node on disk has a `Room`.
         let groups = if self.room.is_some() { self.groups.len() } else { 0 };
         for group in 0..groups {
             if self.groups[group].core.checkpoint_before_close() {

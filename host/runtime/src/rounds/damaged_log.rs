@@ -1,4 +1,4 @@
-//! The step of a round that gives up the entries that the log cannot read.
+//! The step of a round that discards the entries that the log cannot read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use quorate_storage::Index;
 
 use super::Rounds;
 
-/// How long a read of damaged entries waits before it checks whether they are trimmed.
+/// How long a read of corrupt entries waits before it checks whether they are trimmed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Rounds {

@@ -1,4 +1,4 @@
-//! The step of a round that performs the decisions of the [room](crate::disk::room).
+//! Carries out the decisions of the [disk space policy](crate::disk::room).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use crate::fitness::Shortage;
 use crate::threads::workers::CheckpointWork;
 
 impl Rounds {
-    /// Shares out the disk if that is due, notes the node's shortage, and retries the backlog.
+    /// Divides the disk space again if that is due, records whether the node is short of space, and
+    /// retries the log writes that are waiting.
     pub(super) fn check_disk_space(&mut self, now: Duration) {
         let is_log_full = self.backlog.is_disk_full() || self.files.log.is_full();
         let was_roomy = self.fitness.shortage() == Shortage::None;
@@ -39,8 +40,10 @@ impl Rounds {
         }
     }
 
-    /// Keeps room for snapshots, and gets them once the peers have left this node behind. Its way
-    /// through the log may lead through a state that its disk cannot hold.
+    /// Reserves space for a snapshot, and requests one once the peers have left this node behind.
+    ///
+    /// Catching up through the log may be impossible: the state may have been too large for this
+    /// disk at some point, and have shrunk since.
     pub(super) fn follow_verdict_on_space(&mut self) {
         let (Some(room), Some(network)) = (&mut self.room, &self.network) else { return };
         room.keep_reserve(!self.fitness.verdict.spends_reserve);

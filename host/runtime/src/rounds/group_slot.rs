@@ -175,7 +175,8 @@ impl GroupSlot {
     }
 }
 
-/// Sends an answer. Returns the subscription that it begins, and its recipient if that waits.
+/// Sends an answer to its caller. If the answer starts a subscription, returns the subscription's
+/// id, and its recipient if the caller is still waiting.
 pub(crate) fn send(answer: Answer<Waiters>) -> Option<(SubscriptionId, Option<Recipient>)> {
     // A send fails only if the caller has stopped waiting. The frame's decision still stands.
     match answer {

@@ -1,9 +1,9 @@
 //! Holds proposals that cannot be admitted yet, and admits each call as a whole or not at all.
 //!
-//! 1. A state machine cannot check frames while it is in a job, and busy groups may never be out of
-//!    their jobs at the same time. Each part of a call is therefore checked when its group allows.
-//! 2. A call that finds no space waits if the next checkpoints will free some. That slows down
-//!    callers that write faster than the disk takes checkpoints.
+//! 1. A state machine cannot check frames while it runs a job. A call may span several busy groups
+//!    that are never all between jobs at once. Each group therefore checks its part when it can.
+//! 2. A call that hits a full disk waits if the next checkpoints will free space. That slows down
+//!    callers that write faster than the node can store checkpoints.
 
 use std::time::Duration;
 
@@ -59,7 +59,8 @@ impl Call {
         if self.lacks_space { self.deadline.saturating_sub(REFUSAL_MARGIN) } else { self.deadline }
     }
 
-    /// Returns whether all groups admit their parts, or `false` if one cannot tell yet.
+    /// Returns `true` if all groups admit their parts, or `false` if a group is in a job and has
+    /// not checked its part yet.
     fn check(&mut self, slots: &[GroupSlot]) -> Result<bool, ProposeError> {
         for Part { group, proposed, is_checked } in &mut self.parts {
             let core = &slots[*group].core;
@@ -83,7 +84,8 @@ impl HeldCalls {
         self.calls.iter().map(Call::waits_until).min()
     }
 
-    /// Takes a call, which has one part for each of its groups.
+    /// Proposes, refuses or holds a new call. `parts` has the frames for each group that it
+    /// touches.
     pub(crate) fn add(
         &mut self,
         now: Duration,
@@ -98,7 +100,8 @@ impl HeldCalls {
         self.advance_one(now, call, is_space_coming, &mut groups);
     }
 
-    /// Goes on with the calls that wait. Call this between the end of a job and the group's turn.
+    /// Retries the waiting calls. Call this between the end of a job and the group's turn, while
+    /// the state machine is available.
     pub(crate) fn advance(&mut self, now: Duration, mut groups: Groups<'_>) {
         let is_space_coming = groups.shared.status_cache().awaits_space();
         self.frames = 0;

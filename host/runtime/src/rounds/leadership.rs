@@ -1,5 +1,5 @@
-//! The step of a round that performs the verdict on the node's [fitness](crate::fitness), and
-//! moves leaders: away from a slow, full or damaged disk, and to one node.
+//! The step of a round that acts on the node's [fitness](crate::fitness). It moves leadership away
+//! from a slow, full or corrupt disk, and gathers the leaders of all groups on one node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::fitness::{DiskCondition, LogSpeed, Verdict};
 use crate::peers::network::Network;
 
 impl Rounds {
-    /// Judges the node, and tells the status, the peers and the cores what has changed.
+    /// Runs the fitness policy, and reports any change to the status, the peers and the cores.
     pub(super) fn check_fitness(&mut self) {
         let (network, mut status_cache) = (self.network.as_ref(), self.shared.status_cache());
         let look = || (network.map(Network::alive).unwrap_or_default(), status_cache.lagging());
@@ -42,7 +42,7 @@ impl Rounds {
         self.hand_over();
     }
 
-    /// Gives up the groups that another node would lead better.
+    /// Transfers leadership, or steps down, in the groups that another node would lead better.
     fn hand_over(&mut self) {
         let Verdict { successors, must_step_down, .. } = &self.fitness.verdict;
         let status_cache = self.shared.status_cache();
@@ -51,7 +51,8 @@ impl Rounds {
         drop(status_cache);
         for (group, status) in groups.iter().enumerate().filter(|it| it.1.leader == Some(self.node))
         {
-            // A driver that reports no lag does not say which follower could take over.
+            // If the driver reports no lag, it is unknown which follower could take over. The
+            // leader then steps down instead of choosing a successor.
             if *must_step_down || status.peers.iter().all(|peer| peer.lag.is_none()) {
                 unfit.insert(group);
             } else if successors.iter().any(|to| self.groups[group].core.pass_leadership(*to)) {

@@ -45,7 +45,7 @@ impl Meter {
         self.jobs.insert(group, now);
     }
 
-    /// Observes a proposal whose call `began` then.
+    /// Records a proposal whose call started at `began`.
     #[inline]
     pub(crate) fn proposal(&mut self, began: Duration) {
         self.first_proposal.get_or_insert(began);

@@ -1,4 +1,7 @@
-//! Leaves work that may block to the end of the rounds, on a thread that may wait for the disk.
+//! Defers blocking work until the current thread has finished running rounds.
+//!
+//! A round must not wait for the disk. The log thread may, so it does the deferred work itself
+//! afterwards, which saves a thread switch.
 
 use std::cell::RefCell;
 

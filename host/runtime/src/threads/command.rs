@@ -35,7 +35,7 @@ pub(crate) enum Command {
     ProposeSpread(Vec<(usize, Proposed)>, Duration),
     /// Frames that are admitted separately, each with the index of its group.
     ProposeEach(Vec<(usize, Proposed)>, Duration),
-    /// A proposal that waits for the end of a move.
+    /// A proposal that must wait until its namespace has moved to another group.
     Park(ParkedCall),
     /// A packet from a peer, and the permit that counts it against the channel's queue limit.
     Packet(NodeId, usize, Packet, OwnedSemaphorePermit),
@@ -49,7 +49,7 @@ pub(crate) enum Command {
     MaintainLog(BTreeMap<GroupId, Index>),
     /// A log read for the group with this index has hit an unreadable entry.
     FetchDamaged(usize, Fetch),
-    /// The room on the disk has changed.
+    /// The free space on the disk has changed.
     Measured(Sample),
     /// The runtime's time has reached the thread's next deadline.
     Tick,

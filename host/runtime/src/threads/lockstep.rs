@@ -23,7 +23,7 @@ const FLUSH_TIME: Duration = Duration::from_millis(1);
 /// How long writes that do not fit wait for their next attempt.
 const FULL_RETRY: Duration = Duration::from_millis(100);
 
-/// How often a slow checkpoint asks its disk whether it is done.
+/// How often to check whether the simulated duration of a checkpoint has passed.
 const CHECKPOINT_POLL: Duration = Duration::from_millis(100);
 
 /// Returns the seed of the node, if it can run in lockstep.
@@ -150,7 +150,8 @@ pub(crate) fn delay_checkpoints(
     let shared = Arc::new(Mutex::new(SlowCheckpoints { worker, jobs: VecDeque::new(), disk }));
     let mut retry_at = None;
     Worker::Inline(Box::new(move |job| {
-        // Each attempt may write until the disk is full, so a thread pauses between them, too.
+        // Limit the rate of retries as the real checkpoint thread does, because each attempt may
+        // write until the disk is full.
         if matches!(job, CheckpointWork::Retry) {
             let (_context, now) = (runtime.enter(), Instant::now());
             if retry_at.is_some_and(|at| now < at) {

@@ -1,7 +1,7 @@
-//! Proposals that wait for the end of a move.
+//! Proposals that wait while their namespace moves between groups.
 //!
-//! Only a round ends a move, so each round checks the waiting calls. A caller needs no timer and no
-//! runtime.
+//! A move can only end in a round, so each round checks the waiting calls. Callers therefore need
+//! no timer and no async runtime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,12 @@ pub(crate) struct ParkedCall {
     pub(crate) router: Arc<dyn Router>,
     pub(crate) frame: Box<Frame>,
     pub(crate) deadline: Duration,
-    /// Dropping it wakes the caller, which then checks its condition itself.
+    /// Dropping this sender wakes the caller, which then checks the move and its deadline again.
     pub(crate) waker: oneshot::Sender<()>,
 }
 
-/// The waiting proposals of a node. Their callers bound their number.
+/// The waiting proposals of a node. The list needs no limit, because each entry has a waiting
+/// caller.
 #[derive(Debug, Default)]
 pub(crate) struct Parked(Vec<ParkedCall>);
 

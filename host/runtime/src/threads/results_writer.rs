@@ -1,7 +1,8 @@
 //! Writes the results of a single node's commands, and only then answers their callers.
 //!
-//! Even a buffered write can wait for the disk, which a round must never do. The log's thread may,
-//! so it writes after the rounds that it has run, which saves a switch to this module's thread.
+//! Even a buffered write can wait for the disk, which a round must never do. If the log thread has
+//! run the round, it writes afterwards, which saves a thread switch. Otherwise this module's thread
+//! writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +18,8 @@ use crate::threads::after_rounds::{self, Work};
 use crate::threads::waiters::Waiters;
 use crate::threads::workers::Worker;
 
-/// A group, the argument of [`ResultsFile::keep`] if that is due, and the answers that follow it.
+/// A group's index, the argument for [`ResultsFile::keep`] if a write is needed, and the answers to
+/// send afterwards.
 type Job = (usize, Option<Option<Results>>, Vec<Answer<Waiters>>);
 
 #[derive(Debug)]
@@ -32,12 +34,16 @@ pub(crate) struct ResultsWriter {
 struct Files {
     files: Vec<ResultsFile>,
     jobs: mpsc::Receiver<Job>,
-    /// The writes that have failed, by group. They go on holding answers back.
+    /// The failed writes, by group. Each job retries them, and a group's answers are dropped until
+    /// its write succeeds.
     due: BTreeMap<usize, Option<Results>>,
 }
 
 impl ResultsWriter {
-    /// In paused time, the writer `is_inline`, because the clock would not wait for its thread.
+    /// Starts the writer. With `is_inline` it uses no thread, because a paused test clock would not
+    /// wait for one.
+    ///
+    /// `held` counts the pending writes for the watchdog.
     pub(crate) fn start(
         files: Vec<ResultsFile>,
         held: Arc<AtomicUsize>,
@@ -54,7 +60,8 @@ impl ResultsWriter {
         Ok(Self { worker, jobs: sender, files, held })
     }
 
-    /// Takes the results of a turn, and its decisions if they must wait for a write.
+    /// Queues the results of a group's turn for writing. While any write is pending, this also
+    /// takes the turn's answers to proposals, and sends them after the write.
     pub(crate) fn take(&mut self, group: usize, slot: &mut GroupSlot) {
         let results = slot.core.take_results();
         if results.is_none() && (slot.effects.answers.is_empty() || self.held.load(SeqCst) == 0) {
@@ -86,7 +93,7 @@ impl Files {
             due.extend(results.map(|results| (group, results)));
             due.retain(|group, results| files[*group].keep(results.as_ref()).is_err());
             held.fetch_sub(usize::from(has_failed) + usize::from(due.is_empty()), SeqCst);
-            // Without its answer, a caller learns that the outcome is unknown.
+            // If the write has failed, drop the answers. The callers then see an unknown outcome.
             answers.into_iter().filter(|_| !due.contains_key(&group)).for_each(|it| drop(send(it)));
         }
     }

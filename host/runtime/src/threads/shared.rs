@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     pub(crate) closed: watch::Sender<Option<Result<(), ShutdownError>>>,
     /// The number of backups that still have to read log.
     pub(crate) log_holds: AtomicUsize,
-    /// Whether the room needs the number of pages of each new checkpoint.
+    /// Whether the disk space policy needs the number of pages of each new checkpoint.
     pub(crate) counts_pages: AtomicBool,
     status_cache: Mutex<StatusCache>,
     checkpoint_query: Mutex<CheckpointQuery>,
@@ -54,15 +54,15 @@ pub(crate) struct StatusCache {
     stopped: BTreeMap<usize, String>,
     /// The first fault of the host, which stops all groups.
     pub(crate) fault: Option<String>,
-    /// Why a group without data has not founded the cluster.
+    /// Why a group without data has not created a new cluster, and waits to be added to one.
     pub(crate) founding_refusal: Option<String>,
     pub(crate) closing: bool,
-    /// The shortage that ordinary writes meet.
+    /// The lack of disk space, on this node or its peers, that delays or blocks ordinary writes.
     writes: Shortage,
     is_out_of_space: bool,
     /// Whether the log is full only because it cannot open a file.
     pub(crate) lacks_descriptors: bool,
-    /// The groups that have a damaged checkpoint, and so cannot send a snapshot.
+    /// The groups that have a corrupt checkpoint, and so cannot send a snapshot.
     pub(crate) damaged: BTreeSet<usize>,
     /// Those of them whose log is the only stored copy of the state. Nothing may trim it.
     pub(crate) needs_log: BTreeSet<usize>,
@@ -232,7 +232,8 @@ impl StatusCache {
                           it the node's connections; open the node in a runtime that outlives it";
             return Health::Waiting { reason: reason.into() };
         }
-        // Checked first, because clients keep reading from a node whose disk is only full.
+        // Check for a stalled disk before a full one, because clients keep reading from a node that
+        // only reports a full disk.
         if let Some(reason) = self.stall.clone() {
             return Health::Waiting { reason };
         }

@@ -42,18 +42,19 @@ impl<T> Timed<T> {
 #[derive(Debug)]
 pub(crate) struct FrameCaller {
     pub(crate) to: FrameChannel,
-    /// As [`Timed::began`].
+    /// When the call began; see [`Timed::began`].
     pub(crate) began: Duration,
 }
 
 #[derive(Debug)]
 pub(crate) enum FrameChannel {
     Own(oneshot::Sender<ProposeAnswer>),
-    /// The channel of a list of independent frames, and the index of this one.
+    /// The channel shared by a list of independent frames, and this frame's index in the list.
     Shared(ListSender, usize),
 }
 
-/// Each frame sends once, so the channel needs no bound.
+/// Carries the answers for a list of frames. Each frame gets one answer, so the channel needs no
+/// bound.
 pub(crate) type ListSender = mpsc::UnboundedSender<(usize, ProposeAnswer)>;
 
 impl FrameCaller {

@@ -29,7 +29,8 @@ pub(crate) struct Watchdog {
     inbox: Arc<Inbox<Command>>,
     clock: Arc<dyn Clock>,
     state: Mutex<WatchdogState>,
-    /// How many writes hold answers back. A round cannot time those calls out.
+    /// The number of pending writes of the results file. The answers that wait for them have left
+    /// the rounds, so only the watchdog can time their calls out.
     pub(crate) held: Arc<AtomicUsize>,
 }
 

@@ -159,8 +159,8 @@ struct Checkpoints {
     reader: LogReader,
     shared: Arc<Shared>,
     deadline: CloseDeadline,
-    /// Checkpoints that wait for disk space or have met damage, by group. These groups keep running
-    /// but cannot trim their logs. Later jobs are not blocked, because they may free space.
+    /// Checkpoints that wait for disk space or have hit corruption, by group. These groups keep
+    /// running but cannot trim their logs. Later jobs are not blocked, because they may free space.
     waiting: BTreeMap<usize, CheckpointWrite>,
     /// The changes of rejected and superseded checkpoints, by group.
     carried: BTreeMap<usize, Carried>,
@@ -325,7 +325,7 @@ impl Checkpoints {
                 Ok(false)
             }
             // Memory may have the only copy of the state, so the group must not stop. The scrub
-            // reports the damage.
+            // reports the corruption.
             Err(_) if store.damage().is_some() => Ok(false),
             done => done,
         });
@@ -370,8 +370,8 @@ impl Checkpoints {
 /// A log read, with the index of its group.
 pub(crate) type FetchJob = (usize, Fetch);
 
-/// Starts the thread that reads the log for subscribers and for engines with lagging peers, and the
-/// kept frames in the `stores`.
+/// Starts the thread that reads the log, for subscribers and for engines with lagging peers. It
+/// also reads the frames that the checkpoints in `stores` keep for subscribers.
 pub(crate) fn fetches(
     reader: LogReader,
     stores: Vec<Weak<CheckpointStore>>,

@@ -10,8 +10,11 @@ use crate::disk::Fence;
 /// A smaller file is read so quickly that another commit is not worth its flushes.
 const SETTLE_BYTES_MIN: usize = 16 << 20;
 
-/// redb commits when it closes a database. That takes four flushes, and panics at a corrupt page.
-/// Each of our commits stores all that the next open needs, so a fence stops that last one.
+/// A redb database that skips redb's commit on close.
+///
+/// That commit takes four flushes, and panics at a corrupt page. Our own commits already store all
+/// that the next open needs. So `drop` first drops the `Fence`, which revokes redb's access to the
+/// file.
 #[derive(Debug)]
 pub(super) struct Database {
     redb: Option<redb::Database>,
@@ -24,7 +27,7 @@ impl Database {
         Self { redb: Some(redb), sums, fence: Some(fence) }
     }
 
-    /// Closes the file with a last commit, which gives back the free pages at its end.
+    /// Closes the file and lets redb's last commit run, which truncates the free pages at the end.
     pub(super) fn trim_and_close(mut self) {
         let _fence = self.fence.take();
         drop(self);
@@ -72,7 +75,7 @@ impl DerefMut for Database {
 impl Drop for Database {
     fn drop(&mut self) {
         self.fence = None;
-        // The next use of a corrupt page reports it.
+        // Ignore a panic at a corrupt page. The next read of that page reports the corruption.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(self.redb.take())));
     }
 }

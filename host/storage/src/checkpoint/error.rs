@@ -129,7 +129,7 @@ impl CheckpointError {
         }
     }
 
-    /// Describes the damage without advice for the operator, because the node may recover by
+    /// Describes the corruption without advice for the operator, because the node may recover by
     /// itself.
     pub(crate) fn finding(&self) -> String {
         match self {

@@ -62,7 +62,7 @@ impl CheckpointStore {
         self.measured.lock().is_stale = true;
     }
 
-    /// Records the growth of a write that has met a full disk. The last figure stays if the file
+    /// Records the growth of a write that has hit a full disk. The last figure stays if the file
     /// cannot be read now.
     pub(super) fn measure_unwritten(&self, [(_, machine), (_, host)]: &SortedChanges<'_>) {
         let Some(database) = self.current.lock().database.clone() else { return };
@@ -71,26 +71,27 @@ impl CheckpointStore {
         }
     }
 
-    /// Sets whether a write that enlarges the file must leave room for a snapshot of a third of the
-    /// pairs. Deletes are exempt. At first any write may take all free space.
+    /// Sets whether a write that enlarges the file must leave enough free space for a snapshot a
+    /// third the size of the state. Writes that only shrink the state are exempt. By default, no
+    /// reserve is required.
     pub fn require_reserve(&self, is_required: bool) {
         self.needs_reserve.store(is_required, Relaxed);
     }
 
-    /// Fails like a write to a full disk if a required reserve is missing.
+    /// Fails with a disk-full error if writing `changes` would use up a required reserve.
     pub(super) fn check_reserve(&self, changes: &SortedChanges<'_>) -> Result<(), CheckpointError> {
         let Some(free) = self.needs_reserve.load(Relaxed).then(|| self.free_bytes()).flatten()
         else {
             return Ok(());
         };
-        // The exact growth costs a read of each pair, so an upper bound goes first.
+        // Computing the exact growth reads each changed pair, so try a cheap upper bound first.
         let pairs = changes.iter().flat_map(|(_, changes)| changes);
         let most = pairs.map(|(key, value)| key.len() + value.as_ref().map_or(0, |it| it.len()));
         let most = most.sum::<usize>() as u64;
         if self.space().reserve_bytes(most) <= free {
             return Ok(());
         }
-        // That bound stays if there is no file yet.
+        // If there is no file to measure against yet, the upper bound remains the estimate.
         self.measured.lock().unwritten_bytes = most;
         self.measure_unwritten(changes);
         let growth = self.measured.lock().unwritten_bytes;

@@ -252,7 +252,7 @@ impl Pin {
             let mut last: Option<AccessGuard<'_, &[u8]>> = None;
             for pair in table.range((from, Bound::Unbounded))? {
                 let (key, value) = pair?;
-                // Corrupt pages can yield keys in any order. A reader that resumes from the last
+                // Corrupt pages can return keys in any order. A reader that resumes from the last
                 // key would then never finish.
                 let rises = match (&last, from) {
                     (Some(last), _) => key.value() > last.value(),

@@ -1,7 +1,7 @@
 //! Writes a checkpoint as a new file, by merging the old pairs with the changes.
 //!
 //! A large transaction in the old file writes each page that it touches twice, splits pages, and
-//! leaves the file with room for two trees. A new file has full pages, and each is written once.
+//! leaves the file with space for two trees. A new file has full pages, and each is written once.
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -68,7 +68,7 @@ impl CheckpointStore {
         self.file_id().0.ptr_eq(&file.0)
     }
 
-    /// Returns the damage that a reader or a writer has met, such as a backup.
+    /// Returns the corruption that a reader or a writer has hit, such as a backup.
     pub fn damage(&self) -> Option<CheckpointError> {
         damage(&self.first_error, &self.paths.file)
     }
@@ -121,7 +121,7 @@ impl CheckpointScan {
     pub(crate) fn step(&mut self) -> Result<bool, CheckpointError> {
         for table in &mut self.tables {
             let read = table.read_chunk();
-            // Without the pin, a write may have reused the pages, which is no damage.
+            // Without the pin, a write may have reused the pages, which is not corruption.
             self.pin.iter().try_for_each(Pin::check_not_revoked)?;
             if read.map_err(|error| damage(&self.first_error, &self.path).unwrap_or(error))? {
                 return Ok(true);

@@ -36,8 +36,10 @@ impl CheckpointSpace {
         self.peak_bytes(growth).max(self.file_bytes.saturating_add(self.next_tree_bytes(growth)))
     }
 
-    /// Returns the free space with which a write leaves a third of its tree free, even if it
-    /// replaces all pages. A snapshot of a much smaller state then still fits.
+    /// Returns the free disk space that a write needs if it must leave a reserve.
+    ///
+    /// The write may replace every page of the tree. After that, a third of the tree's size must
+    /// still be free, so that a snapshot of a much smaller state fits.
     pub(super) fn reserve_bytes(&self, growth: u64) -> u64 {
         let tree = self.next_tree_bytes(growth);
         match self.tree_bytes.saturating_add(tree).saturating_sub(self.file_bytes) {
@@ -64,7 +66,7 @@ pub(super) struct Measured {
     pub(super) tree_bytes: u64,
     /// By how much the pairs have grown since `tree_bytes` was counted.
     pub(super) grown_bytes: i64,
-    /// By how much the last write that met a full disk would have enlarged them.
+    /// By how much the last write that hit a full disk would have enlarged them.
     pub(super) unwritten_bytes: u64,
     /// Whether a checkpoint was written since `tree_bytes` was counted.
     pub(super) is_stale: bool,

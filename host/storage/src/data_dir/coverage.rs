@@ -47,7 +47,7 @@ impl Outline {
         Self { index, mark, state }
     }
 
-    /// Returns metadata without a position, which tells a host that the state is lost.
+    /// Returns metadata without a position, which signals to a host that the state is lost.
     pub(super) fn without_state(self) -> CheckpointMeta {
         let (Self { index, mark, state }, (position, own)) = (self, Default::default());
         CheckpointMeta { index, position, own, mark, state, log_watermark: 0 }

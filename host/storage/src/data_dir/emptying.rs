@@ -2,7 +2,7 @@
 //!
 //! The MANIFEST is renamed first, so that no node can start on partial data, and is moved last. The
 //! directory `damaged-N` is then a complete data directory itself. Spare segments hold no data,
-//! and are removed to make room for the new log.
+//! and are removed to free space for the new log.
 
 use std::io;
 

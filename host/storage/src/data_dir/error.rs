@@ -55,7 +55,7 @@ pub enum DataDirError {
          backup"
     )]
     Lost {
-        /// Names the file, and describes its damage.
+        /// Names the file, and describes its corruption.
         what: String,
     },
     /// The log ends before a block that was durable.
@@ -192,7 +192,7 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    /// Describes the damage, if this error means that the directory has lost data but not its
+    /// Describes the corruption, if this error means that the directory has lost data but not its
     /// identity. The text has no advice for the operator.
     pub fn damage(&self) -> Option<String> {
         match self {

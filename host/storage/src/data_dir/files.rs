@@ -156,7 +156,8 @@ pub(super) fn copy_file(from: &dyn Disk, path: &str, to: &dyn Disk, copy: &str) 
     while at < len {
         let now = usize::try_from(len - at).map_or(COPY_BYTES, |left| left.min(COPY_BYTES));
         let bytes = &mut bytes[..now];
-        // A recovery must be able to copy a damaged directory. Checksums show the zeros as damage.
+        // A recovery must be able to copy a corrupt directory. Checksums show the zeros as
+        // corruption.
         match path.starts_with(LOG_DIR) || path.starts_with(INVENTORY_DIR) {
             true => drop(read_sectors(&*file, at, bytes)?),
             false => file.read_at(at, bytes)?,

@@ -1,4 +1,4 @@
-//! Finds and mends the damage of a node that is starting.
+//! Finds and repairs corrupt files when a node starts.
 
 use std::{fmt, io};
 
@@ -16,7 +16,7 @@ use crate::{
     LogMode, OpenMode, Opening, Recovered,
 };
 
-/// Where a group gets its state if its checkpoint is damaged, and its log is trimmed.
+/// Where a group gets its state if its checkpoint is corrupt, and its log is trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StateSource {
@@ -29,7 +29,7 @@ pub enum StateSource {
     Database,
 }
 
-/// The damage of a directory whose log has every vote and every entry that it needs.
+/// The corruption of a directory whose log has every vote and every entry that it needs.
 #[derive(Debug)]
 pub struct Examination<'a> {
     directory: &'a DataDir,
@@ -41,7 +41,7 @@ pub struct Examination<'a> {
     returning: Vec<(GroupId, String)>,
 }
 
-/// A damaged or missing checkpoint, with what is left of its group.
+/// A corrupt or missing checkpoint, with what is left of its group.
 #[derive(Debug)]
 pub struct DamagedCheckpoint {
     /// The group.
@@ -59,11 +59,11 @@ pub struct DamagedCheckpoint {
 impl DataDir {
     /// Checks that the directory, with its open `log`, has all that its inventory records.
     ///
-    /// Describes each damaged small file, and mends it unless the directory is read-only.
+    /// Describes each corrupt small file, and repairs it unless the directory is read-only.
     ///
     /// # Errors
     ///
-    /// [Damage](DataDirError::damage) that needs [`mend`](Self::mend), or a disk error.
+    /// [Corruption](DataDirError::damage) that needs [`mend`](Self::mend), or a disk error.
     pub fn check(&self, log: &Log) -> Result<Vec<String>, DataDirError> {
         if let Some(what) = self.log_damage.clone() {
             return Err(DataDirError::Lost { what });
@@ -89,14 +89,14 @@ impl DataDir {
         self.inventory().is_current().map_err(inventory_error)
     }
 
-    /// [Examines](Self::examine) the directory, and [mends](Examination::mend) it if the log or
-    /// `source` can replace each damaged checkpoint.
+    /// [Examines](Self::examine) the directory, and [repairs](Examination::mend) it if the log or
+    /// `source` can replace each corrupt checkpoint.
     ///
     /// # Errors
     ///
-    /// [Damage](DataDirError::damage) that may have destroyed a vote, an entry or the only copy of
-    /// the state. The log and the checkpoints are then unchanged. The call also fails if the disk
-    /// does.
+    /// [Corruption](DataDirError::damage) that may have destroyed a vote, an entry or the only copy
+    /// of the state. The log and the checkpoints are then unchanged. The call also fails if the
+    /// disk does.
     pub fn mend(
         &self,
         config: &LogConfig,
@@ -121,7 +121,8 @@ impl DataDir {
     ///
     /// # Errors
     ///
-    /// [Damage](DataDirError::damage) that may have destroyed a vote or an entry, or a disk error.
+    /// [Corruption](DataDirError::damage) that may have destroyed a vote or an entry, or a disk
+    /// error.
     pub fn examine<'a>(&'a self, config: &'a LogConfig) -> Result<Examination<'a>, DataDirError> {
         self.compare_small_files(Check::Report)?;
         let (coverage, mut checkpoints, mut returning) = (self.coverage()?, Vec::new(), Vec::new());
@@ -201,19 +202,19 @@ impl DataDir {
 }
 
 impl Examination<'_> {
-    /// Returns the checkpoints that [`mend`](Self::mend) would give up.
+    /// Returns the checkpoints that [`mend`](Self::mend) would discard.
     pub fn checkpoints(&self) -> &[DamagedCheckpoint] {
         &self.checkpoints
     }
 
-    /// Mends all damage, and describes it. Files that are no longer used go to `damaged-N`.
+    /// Repairs all corruption, and describes it. Files that are no longer used go to `damaged-N`.
     ///
-    /// A damaged checkpoint is dropped if the log has all its entries. Otherwise it is replaced by
+    /// A corrupt checkpoint is dropped if the log has all its entries. Otherwise it is replaced by
     /// one without pairs and without a position, so the state must have another source.
     ///
     /// # Errors
     ///
-    /// The directory is read-only, the disk has no room, or it fails.
+    /// The directory is read-only, the disk has no free space, or it fails.
     pub fn mend(self) -> Result<Vec<String>, DataDirError> {
         let Self { directory, config, log, checkpoints, returning } = self;
         if directory.mode == DataMode::ReadOnly {

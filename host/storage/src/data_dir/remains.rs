@@ -1,4 +1,4 @@
-//! Opens what is left of a directory whose log is damaged or missing, for a recovery.
+//! Opens what is left of a directory whose log is corrupt or missing, for a recovery.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,15 +39,15 @@ impl DataDir {
         Ok(opened)
     }
 
-    /// Opens the log, however short it is. Of a damaged log, it opens the intact part for reading,
-    /// and [`check`](Self::check) then reports the damage.
+    /// Opens the log, however short it is. Of a corrupt log, it opens the intact part for reading,
+    /// and [`check`](Self::check) then reports the corruption.
     ///
     /// The node may have forgotten votes, so it must continue in a new timeline.
     ///
     /// # Errors
     ///
-    /// As [`open_log`](Self::open_log), except for damage. It also fails if the log is damaged, and
-    /// a group that had a checkpoint has no floor.
+    /// As [`open_log`](Self::open_log), except for corruption. It also fails if the log is corrupt,
+    /// and a group that had a checkpoint has no floor.
     pub fn open_log_for_recovery(
         &mut self,
         config: LogConfig,

@@ -1,4 +1,4 @@
-//! Checks that a mending can finish, before it moves any file.
+//! Checks that a repair can finish, before it moves any file.
 
 use std::io;
 
@@ -12,7 +12,7 @@ pub(super) const FILES_FOR_CHECKPOINT: u32 = 8;
 /// About how many files and directories an empty node creates, besides its checkpoints.
 pub(super) const FILES_FOR_NODE: u32 = 32;
 
-/// Checks that `count` files can be created in `dir`. The free space tells nothing about inodes,
+/// Checks that `count` files can be created in `dir`. The free space says nothing about inodes,
 /// quotas and permissions.
 pub(super) fn check_files(disk: &dyn Disk, dir: &str, count: u32) -> io::Result<()> {
     let paths = || (0..count).map(|number| in_data(dir, &format!("room-{number}.tmp")));

@@ -1,4 +1,4 @@
-//! Keeps the inventory of a running node, and reads all its files to find damage early.
+//! Keeps the inventory of a running node, and reads all its files to find corruption early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,7 +15,7 @@ use crate::inventory::{Check, Content, Inventory, WATERMARK, read_file};
 use crate::log::{LogScrub, SegmentScan};
 use crate::{CheckpointError, CheckpointStore, Disk, Index, LogReader, OpenMode, set_aside};
 
-/// Checks the files of an open directory for damage. Like the log, it has no thread of its own.
+/// Checks the files of an open directory for corruption. Like the log, it has no thread of its own.
 #[derive(Debug)]
 pub struct Scrubber {
     root: Arc<dyn Disk>,
@@ -44,14 +44,14 @@ enum Task {
     End,
 }
 
-/// The damage that a [`Scrubber`] or any reader has found.
+/// The corruption that a [`Scrubber`] or any reader has found.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Findings {
-    /// Describes the damage that was found since the last call.
+    /// Describes the corruption that was found since the last call.
     pub new: Vec<String>,
-    /// The last unreadable index of each group, or `None` if no log segment is damaged. The log's
-    /// [maintenance](crate::Log::maintain) sets the damaged segments aside once each of these
+    /// The last unreadable index of each group, or `None` if no log segment is corrupt. The log's
+    /// [maintenance](crate::Log::maintain) sets the corrupt segments aside once each of these
     /// groups is trimmed past its index.
     pub log: Option<BTreeMap<GroupId, Index>>,
     /// The groups whose checkpoints need a snapshot, or [`DataDir::mend`].
@@ -89,7 +89,7 @@ impl Scrubber {
     /// # Errors
     ///
     /// If the disk fails. The inventory then stays out of date until a later call succeeds, and
-    /// cannot reveal the loss of newer writes. The call also reports a failed mending of the log.
+    /// cannot reveal the loss of newer writes. The call also reports a failed repair of the log.
     pub fn record(&mut self) -> Result<(), DataDirError> {
         let mended = self.log.take_mending_failure();
         self.try_record().map_err(disk_error("store its inventory"))?;
@@ -135,11 +135,11 @@ impl Scrubber {
     }
 
     /// Reads about 256 KiB, and returns whether that has ended a scrub. The next call then begins
-    /// another one. Small files are mended at once.
+    /// another one. Small files are repaired at once.
     ///
     /// # Errors
     ///
-    /// A file cannot be checked or mended. The next call goes on with the next file.
+    /// A file cannot be checked or repaired. The next call goes on with the next file.
     pub fn step(&mut self) -> Result<bool, DataDirError> {
         let Some(task) = self.tasks.pop() else {
             let groups = (0..self.manifest.identity.groups).map(GroupId::new);
@@ -192,7 +192,7 @@ impl Scrubber {
         Ok(false)
     }
 
-    /// Returns the damage that is new, and that which is not mended yet.
+    /// Returns the newly found corruption, and all corruption that is not repaired yet.
     pub fn findings(&mut self) -> Findings {
         for (group, store) in (0..).map(GroupId::new).zip(&self.checkpoints) {
             match (self.damaged_checkpoints.get(&group), store.damage()) {
@@ -214,7 +214,7 @@ impl Scrubber {
         }
     }
 
-    /// Returns how many bytes would stay free if the damaged checkpoints were set aside and
+    /// Returns how many bytes would stay free if the corrupt checkpoints were set aside and
     /// replaced, or `None` if no files can be created. The estimate of their size may be too low.
     pub fn room_after_replacement(&self) -> Option<u64> {
         room::check_files(&*self.data, CHECKPOINT_DIR, room::FILES_FOR_CHECKPOINT).ok()?;

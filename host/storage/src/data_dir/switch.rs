@@ -80,7 +80,7 @@ impl DataDir {
             "the switch must have begun on this directory"
         );
         // The inventory applies only to the old data. Ignore errors, because a recovery must
-        // succeed even if the inventory is damaged.
+        // succeed even if the inventory is corrupt.
         let _ = self.check_small_files();
         write_manifest(&*self.disk, &begun.manifest)?;
         (self.data, self.manifest, self.watermark) = (begun.data, begun.manifest, None);

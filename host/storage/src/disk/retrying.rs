@@ -1,4 +1,4 @@
-//! A disk that repeats failed reads, so that a passing fault does not look like damage.
+//! A disk that repeats failed reads, so that a passing fault does not look like corruption.
 //!
 //! A device reports a lost sector and a lost connection with the same error. This disk passes that
 //! error on only if the read keeps failing while a *control read* reaches the device.
@@ -15,15 +15,15 @@ use crate::layout::{CHECKPOINT_DIR, CHECKPOINT_SUFFIX, LOG_DIR, SEGMENT_PREFIX, 
 /// A file system may keep a file up to this size in its metadata, which it caches whatever we ask.
 const INLINE_BYTES_MAX: u64 = 4096;
 
-/// The number of files that a control read tries in each directory. Some may be damaged.
+/// The number of files that a control read tries in each directory. Some may be corrupt.
 const CONTROL_FILES_MAX: usize = 3;
 
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// A read shows damage if this many retries in a row fail, each before a control read.
+/// A read shows corruption if this many retries in a row fail, each before a control read.
 const RETRIES_FOR_DAMAGE: u32 = 8;
 
-/// After this many retries, the read fails with an error that does not count as damage.
+/// After this many retries, the read fails with an error that does not count as corruption.
 const RETRIES_MAX: u32 = 40;
 
 /// Wraps the root of a data directory.
@@ -31,8 +31,8 @@ const RETRIES_MAX: u32 = 40;
 pub(crate) struct Retrying(pub(crate) Arc<dyn Disk>);
 
 impl Retrying {
-    /// `is_damaged` records that the file has shown damage. Its further lost sectors then cause no
-    /// pauses, because there can be thousands.
+    /// `is_damaged` records that the file has shown corruption. Its further lost sectors then cause
+    /// no pauses, because there can be thousands.
     fn retry<T>(
         &self,
         is_damaged: &AtomicBool,

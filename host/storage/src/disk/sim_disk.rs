@@ -253,7 +253,8 @@ impl SimDisk {
         self.sim.lock().volume = Some(bytes);
     }
 
-    /// Sets how long each flush of the log takes for a node in paused time, also the running one.
+    /// Sets how long each log flush takes for a node on a paused clock. This also affects a flush
+    /// that is already running.
     pub fn set_flush_time(&self, time: Duration) {
         self.sim.lock().flush_time = Some(time);
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Index;
 
-/// Lets a starting node prove that damage up to the block `lsn` has destroyed no record that a
+/// Lets a starting node prove that corruption up to the block `lsn` has destroyed no record that a
 /// group still needs.
 ///
 /// The order of the fields is stored, and must not change.

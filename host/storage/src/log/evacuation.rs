@@ -1,7 +1,7 @@
-//! Moves the log past damaged segments.
+//! Moves the log past corrupt segments.
 //!
 //! The log begins a new segment, copies the records that are still needed, and then sets all
-//! segments up to the last damaged one aside. A record that cannot be read must be trimmed first.
+//! segments up to the last corrupt one aside. A record that cannot be read must be trimmed first.
 
 use super::paths::segment_name;
 use super::{Log, LogError};

@@ -1,4 +1,4 @@
-//! Reads what is left of a damaged log, for a recovery that accepts the loss of the rest.
+//! Reads what is left of a corrupt log, for a recovery that accepts the loss of the rest.
 //!
 //! A *gap* is a run of lost blocks. All groups end at the first gap that one of them may have
 //! needed. Later records could depend on it: the end of a move, for example, removes a namespace

@@ -186,7 +186,7 @@ impl LogFeed {
 
     /// Moves each waiting reset to the front of the log, and drops the records that it replaces.
     ///
-    /// Those may never fit: an engine neither applies nor trims the log that it has given up. The
+    /// Those may never fit: an engine neither applies nor trims the log that it has discarded. The
     /// reset shares its block with the group's last state, so a crash keeps both or neither.
     fn advance_resets(&mut self, log: &mut Log) {
         let pending = log.pending.iter().map(|pending| (pending.group, pending.rest()));

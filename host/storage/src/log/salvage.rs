@@ -1,4 +1,4 @@
-//! Opens a damaged log, if it can prove that it has every vote and every entry that it needs.
+//! Opens a corrupt log, if it can prove that it has every vote and every entry that it needs.
 //!
 //! ```text
 //!   blocks:  1  2  x  x  5  6  7 | 8  9  10
@@ -7,7 +7,7 @@
 //!
 //! 1. Up to the block of the [coverage](LogCoverage), the replay skips what it cannot read.
 //! 2. There, the records above each checkpoint must have the recorded hash. The state of each group
-//!    comes from the coverage, and the covered entries up to the damage are trimmed.
+//!    comes from the coverage, and the covered entries up to the corruption are trimmed.
 //! 3. All later blocks must be intact, and the log must end as an intact one would.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,17 +32,17 @@ use crate::disk::read_sectors;
 use crate::set_aside::SetAside;
 use crate::{Disk, DiskFile, Index, OpenMode, Record, Recovered};
 
-/// A log that is intact, or can be mended. Nothing has been written to it.
+/// A log that is intact, or can be repaired. Nothing has been written to it.
 #[derive(Debug)]
 pub(crate) struct ExaminedLog {
     recovery: Recovery,
     opening: Opening,
-    /// The first damage, and all damaged segments.
+    /// The first corruption, and all corrupt segments.
     damage: Option<(LogError, BTreeSet<u32>)>,
 }
 
 impl ExaminedLog {
-    /// Reads the whole log. Fails with the first damage found, unless no needed record is lost.
+    /// Reads the whole log. Fails with the first corruption found, unless no needed record is lost.
     pub(crate) fn new(
         disk: &dyn Disk,
         config: &LogConfig,
@@ -73,7 +73,7 @@ impl ExaminedLog {
         (last, self.recovery.recovered.remove(&group).unwrap_or_default())
     }
 
-    /// Sets the damaged segments aside, and describes the damage. After a crash, the next start
+    /// Sets the corrupt segments aside, and describes the corruption. After a crash, the next start
     /// repeats this.
     pub(crate) fn mend(
         self,
@@ -112,7 +112,7 @@ impl ExaminedLog {
     }
 }
 
-/// Returns the log and its damaged segments, or `None` if needed records may be lost.
+/// Returns the log and its corrupt segments, or `None` if needed records may be lost.
 fn salvage(
     disk: &dyn Disk,
     config: &LogConfig,
@@ -136,7 +136,7 @@ pub(super) enum Skip<'a> {
     First(usize),
 }
 
-/// A replay of the valid blocks of a damaged log.
+/// A replay of the valid blocks of a corrupt log.
 pub(super) struct Replay<'a> {
     pub(super) fold: Fold<'a>,
     opening: &'a Opening,

@@ -23,7 +23,7 @@ const STEP_BYTES: u64 = 256 << 10;
 pub(crate) struct LogScrub(LogReader);
 
 impl LogScrub {
-    /// Enables mending: from now on, the log sets damaged segments aside instead of stopping.
+    /// Enables repair: from now on, the log sets corrupt segments aside instead of stopping.
     pub(crate) fn new(reader: LogReader, set_aside: SetAside) -> Self {
         reader.shared.state().damage = Some(Damage::none(set_aside));
         Self(reader)
@@ -74,8 +74,8 @@ impl LogScrub {
         self.0.shared.state().damage.iter_mut().flat_map(|it| it.unreported.drain(..)).collect()
     }
 
-    /// Returns the last unreadable index of each group, or `None` if no segment is damaged. Once
-    /// the map is empty, the log may copy the needed records out of the damaged segments.
+    /// Returns the last unreadable index of each group, or `None` if no segment is corrupt. Once
+    /// the map is empty, the log may copy the needed records out of the corrupt segments.
     pub(crate) fn unreadable(&self) -> Option<BTreeMap<GroupId, Index>> {
         let shared = &self.0.shared;
         let segments = shared.state().damage.as_ref()?.segments.clone();
@@ -102,7 +102,7 @@ impl LogScrub {
         Some(last)
     }
 
-    /// Begins the check of a segment, unless it is released or its header is damaged.
+    /// Begins the check of a segment, unless it is released or its header is corrupt.
     pub(crate) fn scan(
         &self,
         disk: &dyn Disk,

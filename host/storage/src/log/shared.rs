@@ -35,11 +35,11 @@ pub(super) struct LogState {
     pub(super) durable_lsn: u64,
     /// The number of the first block of each segment.
     pub(super) first_lsns: BTreeMap<u32, u64>,
-    /// `None` if nothing mends this log.
+    /// `None` if nothing repairs this log.
     pub(super) damage: Option<Damage>,
 }
 
-/// The damaged segments that the log has yet to set aside.
+/// The corrupt segments that the log has yet to set aside.
 #[derive(Debug)]
 pub(super) struct Damage {
     pub(super) segments: BTreeSet<u32>,
@@ -93,16 +93,16 @@ impl Shared {
         }
     }
 
-    /// Fails once if the last attempt to set damaged segments aside has failed.
+    /// Fails once if the last attempt to set corrupt segments aside has failed.
     pub(super) fn take_mending_failure(&self) -> Result<(), LogError> {
         let failure = self.state().damage.as_mut().and_then(|it| it.failure.take());
-        // The wrapping keeps an error of the device from counting as further damage.
+        // The wrapping keeps an error of the device from counting as further corruption.
         let failure =
             failure.map(io::Error::other).map(LogError::io("set a corrupt segment aside"));
         failure.map_or(Ok(()), Err)
     }
 
-    /// Records a failed read of `segment`, if it shows damage.
+    /// Records a failed read of `segment`, if it shows corruption.
     pub(super) fn found(&self, segment: u32, error: &LogError) {
         let LogState { damage, files, .. } = &mut *self.state();
         // A released segment may have been recycled during the read.

@@ -92,7 +92,7 @@ impl List {
         self.is_short = true;
     }
 
-    /// Whether the remaining room is only for votes and trims.
+    /// Whether the remaining space is only for votes and trims.
     fn is_full(&self) -> bool {
         self.is_short && (self.cause != Shortage::Descriptors || self.ready.is_empty())
     }

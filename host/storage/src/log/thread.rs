@@ -407,7 +407,7 @@ fn fill(queue: &Queue, spares: &Spares, log: &Shared) {
                 retry = FULL_RETRY;
             }
             Err(error) => {
-                // The writer meets the same fault when it wakes.
+                // The writer hits the same fault when it wakes.
                 state.health = Health::Faulted { cause: Arc::from(error.to_string()) };
                 queue.work.notify_all();
                 return;

@@ -9,7 +9,8 @@ pub struct LogLimit {
     /// Segments and spares together. A log that lacks a spare at this limit is
     /// [full](super::Health::Full).
     pub files_max: u64,
-    /// How many of those are only lent, until the log has freed a segment.
+    /// The part of `files_max` that is only a loan. The log lowers `files_max` by this number once
+    /// it has freed a segment.
     pub lent_files: u64,
     /// Above the configured spares, the log keeps freed segments for reuse up to this number.
     pub spares_max: u64,
@@ -17,7 +18,8 @@ pub struct LogLimit {
     pub is_short: bool,
     /// Whether `files_max` may also cost the log its configured spares, except the last one.
     pub needs_a_spare: bool,
-    /// Whether the log counts as complete with one spare less than configured.
+    /// Whether the log aims for one spare segment less than configured, because the disk is nearly
+    /// full.
     pub forgoes_a_spare: bool,
 }
 

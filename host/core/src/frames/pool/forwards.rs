@@ -53,7 +53,7 @@ impl Forwards {
         self.queue.iter().map(|forwarded| forwarded.bytes).sum()
     }
 
-    /// Returns the size of the undecided forwards that are smaller than `bytes`.
+    /// Returns the total size of the undecided forwards that are each smaller than `bytes`.
     pub(super) fn bytes_below(&self, bytes: usize) -> usize {
         self.queue.iter().filter(|it| it.left > 0 && it.bytes < bytes).map(|it| it.bytes).sum()
     }

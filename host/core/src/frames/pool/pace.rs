@@ -36,7 +36,7 @@ pub(super) struct Sample {
     pub(super) since: Now,
     pub(super) bytes: usize,
     pub(super) is_alone: bool,
-    /// Whether it has waited for room in the window, which other groups had filled.
+    /// Whether it has waited for capacity in the window, which other groups had filled.
     pub(super) has_waited: bool,
 }
 

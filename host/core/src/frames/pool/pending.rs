@@ -36,6 +36,7 @@ pub(crate) struct Waiter {
     pub(super) arrival: u32,
     /// Whether the frame was forwarded or its batch was released.
     pub(super) is_released: bool,
-    /// Whether the frame came in a forward that had only whole calls.
+    /// Whether the frame may overtake earlier frames from the same node. That is safe if its
+    /// forward split no call.
     pub(super) may_pass: bool,
 }

@@ -14,7 +14,7 @@ pub(crate) struct Share {
     pub(super) usage: [Usage; 2],
     /// Whether the last turn has held large writes back.
     pub(super) lacked_room: bool,
-    /// Whether the next large batch or forward has waited for room.
+    /// Whether the next large batch or forward has waited for capacity.
     pub(super) has_waited: bool,
 }
 

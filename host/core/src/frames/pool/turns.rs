@@ -1,14 +1,15 @@
-//! Lets small writes pass a backlog of large ones.
+//! Lets small writes overtake a backlog of large ones.
 //!
-//! The frames of one session, and of one call, keep their order. A forward that may continue a call
-//! stays behind all earlier forwards of its node.
+//! The frames of one session, and of one call, keep their order. A forward may hold the rest of a
+//! call that an earlier forward began. So it stays behind all earlier forwards of its node, unless
+//! the sender has marked it as having only whole calls.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use super::pending::Pending;
 use crate::frames::hashed_frame::cost;
 
-/// The writes of a session are small if no more than these bytes of it wait.
+/// A session's writes count as small if their queued frames total at most this many bytes.
 const SESSION_BYTES_MAX: usize = 8 << 10;
 
 /// Moves up to `room` bytes of small writes to the front, and returns their number.

@@ -1,7 +1,7 @@
 //! Tracks which calls wait for each frame, and so whether the frame is still wanted.
 //!
 //! A frame is *released* once another node may get it decided: it was forwarded, it is a copy, or
-//! the engine gave up its batch. It may then arrive in any batch, so it is recognized by its id.
+//! the engine abandoned its batch. It may then arrive in any batch, so it is recognized by its id.
 
 use std::cmp::Reverse;
 use std::collections::hash_map::Entry;

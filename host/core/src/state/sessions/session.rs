@@ -153,7 +153,7 @@ impl Session {
         frame_outcome
     }
 
-    /// Copies a small content if there is room for it, and hashes it otherwise.
+    /// Copies a small content if there is capacity for it, and hashes it otherwise.
     fn retain(&mut self, content: Content<'_>) -> Fingerprint<Span> {
         let length = content.len();
         if !content.is_small() || self.content_bytes + length > CONTENT_BYTES_MAX {
@@ -170,9 +170,10 @@ impl Session {
         }
     }
 
-    /// Moves the live bytes to a new buffer with room for `length` more.
+    /// Moves the live bytes to a new buffer with capacity for `length` more.
     ///
-    /// The spare room is proportional to this work, so the amortised cost of a byte is constant.
+    /// The spare capacity is proportional to this work, so the amortised cost of a byte is
+    /// constant.
     #[cold]
     fn compact(&mut self, length: usize) {
         let needed = self.content_bytes + self.reply_bytes + length;
@@ -188,7 +189,7 @@ impl Session {
         }
     }
 
-    /// Returns whether [`evaluate`](Self::evaluate) would find room for the frame.
+    /// Returns whether [`evaluate`](Self::evaluate) would find capacity for the frame.
     pub(super) fn has_capacity(&self, frame: &Frame, limits: &SessionLimits) -> bool {
         let serial = frame.id.serial;
         let settled = self.settled.max(frame.settled.min(serial));
@@ -232,7 +233,8 @@ impl Session {
     }
 
     /// Evicts replies until they fit in `bytes_max`, based only on replicated state. Long replies
-    /// go first, since there is room for all short ones, and older serials go before newer ones.
+    /// go first, since there is capacity for all short ones, and older serials go before newer
+    /// ones.
     fn forget_replies(&mut self, bytes_max: usize) {
         for kept in [SHORT_REPLY_BYTES, 0] {
             for decided in &mut self.decided {
@@ -257,8 +259,8 @@ impl Session {
     }
 }
 
-/// Maximum size of a short reply, which only reports the outcome. A session has room for one short
-/// reply per unsettled serial.
+/// Maximum size of a short reply, which only reports the outcome. A session has capacity for one
+/// short reply per unsettled serial.
 const SHORT_REPLY_BYTES: usize = 60;
 
 /// Returns a rejection with `reason`, truncated to the retained length.

@@ -13,7 +13,8 @@ use crate::threads::command::ForGroup;
 
 const FIRST_GROUP: GroupId = GroupId::new(0);
 
-/// How often to propose a frame in order to get a history id. A frame may be rejected.
+/// The most frames to propose in order to get a history id. One may not suffice, because it may be
+/// rejected.
 const FRAMES_MAX: usize = 3;
 
 impl HostNode {

@@ -1,4 +1,5 @@
-//! Passes independent frames to the groups in one command, and gets their answers on one channel.
+//! Proposes a list of independent frames with one command, and receives all their answers on one
+//! channel.
 
 use std::future::{poll_fn, ready};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::threads::waiters::{FrameCaller, FrameChannel, ProposeAnswer};
 /// The frames of a list that wait for their answers.
 struct Unanswered {
     receiver: UnboundedReceiver<(usize, ProposeAnswer)>,
-    /// By the index of the frame.
+    /// For each frame of the list, whether it is still unanswered.
     waits: Vec<bool>,
     count: usize,
 }

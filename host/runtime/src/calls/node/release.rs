@@ -1,4 +1,5 @@
-//! Proposes the release of kept frames to each group of a cursor.
+//! Implements a release, which deletes the frames kept for subscribers up to a cursor. Each group
+//! that the cursor names gets its own proposal.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -27,7 +28,7 @@ impl HostNode {
         }
         cursor.positions().try_for_each(|position| self.existing(position.group).map(drop))?;
         let call @ (_, deadline) = self.begin_call(within);
-        // No group releases anything unless the whole cursor is valid.
+        // Check all groups first, so that an invalid cursor releases nothing.
         let shards = self.shard_of_each_group();
         let checks = shards.iter().map(|shard| self.checked_release(shard, cursor, call));
         let releases: Vec<_> = join_all(checks).await.into_iter().collect::<Result<_, _>>()?;
@@ -40,7 +41,8 @@ impl HostNode {
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop)).map_err(unfinished)
     }
 
-    /// Returns `shard` with the position to release in its group, if there is one.
+    /// Checks the part of `cursor` for the group of `shard`. Returns `shard` and the position to
+    /// release, or `None` if that group has nothing to release.
     async fn checked_release<'a>(
         &self,
         shard: &'a ShardKey,
@@ -51,7 +53,7 @@ impl HostNode {
         if cursor.position(group).is_none() && !cursor.is_from_now() {
             return Ok(None);
         }
-        // This node may lag behind the handler that the cursor is from.
+        // Catch up first: the cursor may come from a subscriber on a node that is further ahead.
         let now = self.barrier(group, Consistency::Linearizable, call).await.map_err(unfinished)?;
         let position = cursor.position(group).unwrap_or(now);
         if position.index == 0 {

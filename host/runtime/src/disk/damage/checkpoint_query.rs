@@ -1,11 +1,11 @@
-//! Asks peers whether their checkpoints are intact, before a node gives up the state in its memory.
+//! Asks peers whether their checkpoints are intact, before a node discards its in-memory state.
 //!
 //! ```text
-//!   query:   "intact?" | the damaged groups, each as u32 LE | nonce, 16 bytes
+//!   query:   "intact?" | the corrupt groups, each as u32 LE | nonce, 16 bytes
 //!   answer:  "intact!" | those of them that the peer cannot supply | nonce
 //! ```
 //!
-//! The same cause can damage the checkpoints of all nodes at once. A peer therefore answers only
+//! The same cause can corrupt the checkpoints of all nodes at once. A peer therefore answers only
 //! after a whole scrub that has begun since the first query with that nonce.
 
 use std::collections::{BTreeMap, BTreeSet};

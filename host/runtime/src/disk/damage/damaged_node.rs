@@ -1,4 +1,4 @@
-//! Lets a node that cannot mend its data start over empty, once its cluster can do without that
+//! Lets a node that cannot repair its data start over empty, once its cluster can do without that
 //! data.
 
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct DamagedNode {
 }
 
 impl DamagedNode {
-    /// Returns whether the node has found damage, and has not started since.
+    /// Returns whether the node has found corruption, and has not started since.
     ///
     /// If a marked directory is empty, the node has set its data aside, and must not found a
     /// cluster.
@@ -31,7 +31,7 @@ impl DamagedNode {
     }
 
     /// Examines a [marked](Self::is_marked) directory, for a driver that can get snapshots from its
-    /// peers. Returns `Some` if a start cannot mend the damage. Fails instead if the node has
+    /// peers. Returns `Some` if a start cannot repair the corruption. Fails instead if the node has
     /// recorded earlier that it must never start again.
     ///
     /// # Errors
@@ -52,7 +52,7 @@ impl DamagedNode {
         Ok(Some(Self { disk, store, log: config.log.clone(), damage }))
     }
 
-    /// Describes the damage.
+    /// Describes the corruption.
     pub fn damage(&self) -> &str {
         &self.damage
     }
@@ -96,7 +96,7 @@ impl DamagedNode {
     }
 }
 
-/// Reads all files. Returns the action for their worst damage, with a description of it.
+/// Reads all files. Returns the action for their worst corruption, with a description of it.
 fn judge(
     disk: &Arc<dyn Disk>,
     log: &LogConfig,
@@ -109,7 +109,7 @@ fn judge(
     let worst = directory.and_then(|directory| {
         let examination = directory.examine(log)?;
         if examination.checkpoints().is_empty() {
-            // Only the attempt shows whether the log can be mended.
+            // Only the attempt shows whether the log can be repaired.
             marker::add(&**disk, &examination.mend()?);
             return Ok(None);
         }

@@ -1,4 +1,4 @@
-//! Opens the stores of a starting node, and mends them if they need it.
+//! Opens the stores of a starting node, and repairs them if they need it.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::driver::ConfiguredDriver;
 
 type Opened = (Stores, Vec<OpenDatabase>);
 
-/// A data directory, with what it takes to mend it.
+/// A data directory, with what it takes to repair it.
 pub(crate) struct Mender<'a> {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) identity: &'a Identity,
@@ -25,8 +25,8 @@ pub(crate) struct Mender<'a> {
 }
 
 impl Mender<'_> {
-    /// Opens the stores. Mending reads all files a second time, so it runs only if opening fails, a
-    /// state is missing, or the `DAMAGE` marker exists. The findings are written to the marker.
+    /// Opens the stores. A repair reads all files a second time, so it runs only if opening fails,
+    /// a state is missing, or the `DAMAGE` marker exists. The findings are written to the marker.
     pub(crate) fn open(
         &self,
         mut open: impl FnMut() -> Result<Opened, OpenError>,
@@ -56,7 +56,7 @@ impl Mender<'_> {
         }
     }
 
-    /// Returns whether anything was damaged.
+    /// Returns whether anything was corrupt.
     pub(crate) fn mend(&self) -> Result<bool, DataDirError> {
         let disk = Arc::clone(&self.disk);
         let directory = DataDir::open(disk, self.identity, DataMode::Existing, [0; 16])?;
@@ -90,7 +90,7 @@ impl Mender<'_> {
     }
 }
 
-/// Checks open stores against their inventory, and describes the damaged small files.
+/// Checks open stores against their inventory, and describes the corrupt small files.
 pub(crate) fn check(stores: &Stores) -> Result<Vec<String>, OpenError> {
     stores.directory.check(&stores.log).map_err(open_error)
 }

@@ -1,7 +1,7 @@
-//! Decides whether a node gives up damaged data.
+//! Decides whether a node discards corrupt data.
 //!
-//! Other damage needs no decision: a node can always rewrite a small file from its copies, and drop
-//! log that its state covers.
+//! Other corruption needs no decision: a node can always rewrite a small file from its copies, and
+//! drop log that its state covers.
 
 use quorate_replicator::{NodeId, Voting};
 use quorate_storage::DamagedCheckpoint;
@@ -50,9 +50,9 @@ pub(super) struct Facts {
     pub(super) awaits_scrub: bool,
     /// Whether a running node has asked its peers so recently that they may still answer.
     pub(super) awaits_peers: bool,
-    /// Whether a running node is still mending its log.
+    /// Whether a running node is still repairing its log.
     pub(super) is_log_damaged: bool,
-    /// Whether a running node could not store a new checkpoint beside the damaged one.
+    /// Whether a running node could not store a new checkpoint beside the corrupt one.
     pub(super) lacks_room: bool,
     pub(super) peers: Peers,
 }
@@ -60,19 +60,19 @@ pub(super) struct Facts {
 /// What a node does. Among the actions for several findings, the greatest applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Action {
-    /// Give up the checkpoint. A running node must be opened again for that.
+    /// Discard the checkpoint. A running node must be opened again for that.
     ReplaceCheckpoint,
     /// Keep serving, and let the operator choose the time of the interruption.
     AdviseRestart,
     /// Keep serving until this node and its peers have read their files.
     AwaitScrub,
-    /// Keep serving until there is room.
+    /// Keep serving until there is free space.
     AwaitRoom,
     /// Keep serving. A start may be unable to prove that the log has lost nothing.
     AdviseReplacement,
     /// Keep serving, because the state may exist nowhere else.
     AdviseExport,
-    /// Give up all data, and join as an empty node.
+    /// Discard all data, and join as an empty node.
     JoinAgain,
     /// Start no engine, and ask the peers whether they have a quorum.
     AwaitQuorum,

@@ -1,4 +1,4 @@
-//! Asks the peers of a damaged node whether each group has a quorum without it.
+//! Asks the peers of a node with corrupt data whether each group has a quorum without it.
 //!
 //! ```text
 //!   query:   "quorum?" | nonce, 16 bytes | founding u64, if it is known

@@ -30,7 +30,7 @@ const STEP_PAUSE: Duration = Duration::from_millis(10);
 /// The pause after a step, as a multiple of the step's duration. A busy disk thus gets fewer reads.
 const PAUSE_PER_WORK: u32 = 20;
 
-/// How long the status still reports damage after it is mended.
+/// How long the status still reports corruption after it is repaired.
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Where a running node can get its state, besides its log.
@@ -63,7 +63,7 @@ pub(crate) struct Scrub {
     forget_at: Duration,
     /// A failure in the previous scrub, and one in the running scrub.
     failures: [Option<String>; 2],
-    /// The number of scrubs at which all files have been read since a checkpoint was found damaged.
+    /// The number of scrubs at which all files have been read since a checkpoint was found corrupt.
     scrubs_due: u64,
     /// The log's count of written bytes at the last two updates of the inventory.
     written: [u64; 2],
@@ -231,7 +231,7 @@ impl Scrub {
         }
     }
 
-    /// Decides on the damaged checkpoints, if there are any. If the next start must rebuild one
+    /// Decides on the corrupt checkpoints, if there are any. If the next start must rebuild one
     /// from the log, this also keeps the log from being trimmed.
     ///
     /// That start needs the inventory, so it must be up to date: `is_recorded`.

@@ -1,6 +1,6 @@
 //! The file `VOTERS`, which has the power of each validator, as one line with id and power.
 //!
-//! A node whose log is damaged runs no engine, and still has to weigh the answers of its peers.
+//! A node whose log is corrupt runs no engine, and still has to weigh the answers of its peers.
 
 use std::io;
 

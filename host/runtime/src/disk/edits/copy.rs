@@ -1,4 +1,4 @@
-//! Copies a data directory into itself, before an override.
+//! Makes a safety copy of a data directory, in a subdirectory, before an override loses data.
 
 use std::path::Path;
 use std::{fs, io};
@@ -8,8 +8,10 @@ use quorate_storage::{DataDir, Disk as _, RealDisk, replace_file};
 use super::files::is_record;
 use crate::disk::generated_key;
 
-/// Makes the `copy`, and leaves `kept_free` bytes. An existing copy stays, because a later start
-/// with the same override finds data that has already lost something.
+/// Copies the data to `copy`, leaving at least `kept_free` bytes free on the disk.
+///
+/// An existing complete copy is not replaced. It comes from an earlier start with the same
+/// override, and has data that may have been lost since.
 pub(super) fn make(
     (directory, data_dir): (&DataDir, &Path),
     copy: &Path,
@@ -31,8 +33,8 @@ pub(super) fn make(
     root.sync_dir("")
 }
 
-/// Copies all that a node needs to start. With the records about edits, the `copy` is guarded too,
-/// once it has taken the place of the directory.
+/// Copies all that a node needs to start. This includes the files that guard against code changes,
+/// so the same checks apply if the `copy` replaces the directory.
 pub(crate) fn fill((directory, data_dir): (&DataDir, &Path), copy: &Path) -> io::Result<()> {
     let disk = RealDisk::new(copy);
     disk.create_dir_all("")?;

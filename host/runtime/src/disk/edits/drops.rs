@@ -1,7 +1,7 @@
 //! Remembers that a node has dropped content for a version that is not active yet.
 //!
-//! Another program cannot tell from the data: it may skip an empty field, or take a missing one for
-//! a field that it has added.
+//! Another build cannot detect that from the data: it may skip an empty field, or mistake a missing
+//! field for one that it has added.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

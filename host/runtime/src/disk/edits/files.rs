@@ -1,4 +1,4 @@
-//! Names, reads and removes the files about edits in a data directory.
+//! Names, reads and removes the files that guard a data directory against code changes.
 
 use std::io;
 
@@ -7,16 +7,17 @@ use quorate_storage::{Disk, Inventory};
 
 use super::drops;
 
-/// The operator writes the ids of accepted edits into this file. A start that needs none of them
-/// removes it, so that it cannot accept a later loss.
+/// The operator writes override ids into this file. A start that needs none of them removes the
+/// file, so that it cannot allow a later loss.
 pub(super) const CONSENT: &str = "CONSENT";
 
 const RESULTS: &str = "RESULTS";
 
-/// Releases before 0.2.0 write this file when they start, and ignore those with results.
+/// Releases before 0.2.0 write this file when they start. They do not update the results files, so
+/// its presence means that those are stale.
 pub(super) const OLDER_RELEASE: &str = "BUILD";
 
-/// Returns whether a file of the data directory is one that guards edits.
+/// Returns whether `name` is a results file, or a record of dropped fields.
 pub(super) fn is_record(name: &str) -> bool {
     name.starts_with(RESULTS) || name.ends_with(drops::SUFFIX)
 }

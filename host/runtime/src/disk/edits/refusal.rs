@@ -1,4 +1,4 @@
-//! Words a refusal and its ways out, and names the id with which the operator overrides it.
+//! The error messages for a refused build or refused data, and the ids that override them.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::files::CONSENT;
 /// How many paths a message names.
 const NAMED_MAX: usize = 8;
 
-/// Returns the id that accepts this edit, and no other.
+/// Returns the override id for exactly this code change.
 pub(super) fn override_id(edit: &Edit, dropped_for: Option<u32>) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&edit.shape.to_le_bytes()).update(&dropped_for.unwrap_or(0).to_le_bytes());
@@ -20,7 +20,8 @@ pub(super) fn override_id(edit: &Edit, dropped_for: Option<u32>) -> String {
     format!("{}-{}", edit.name, &hasher.finalize().to_hex()[..8])
 }
 
-/// Describes a program that would lose a field. `ids` are the overrides that all groups lack.
+/// Returns the message for a build that would lose a stored field. `ids` are the missing overrides
+/// of all groups together.
 pub(super) fn of_program(edit: &Edit, is_alone: bool, ids: &BTreeSet<String>) -> String {
     let (Edit { name, removal, .. }, add_override) = (edit, add_override(ids));
     if !edit.unwritten.is_empty() {
@@ -41,7 +42,8 @@ pub(super) fn of_program(edit: &Edit, is_alone: bool, ids: &BTreeSet<String>) ->
     )
 }
 
-/// Describes data that lacks what the program has stored, or what the version `dropped_for` drops.
+/// Returns the message for data that lacks a field which this build needs. `dropped_for` is the
+/// version of the type that has dropped the field, if that is known.
 pub(super) fn of_data(
     (group, edit, dropped_for): (GroupId, &Edit, Option<u32>),
     is_alone: bool,

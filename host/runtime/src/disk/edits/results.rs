@@ -4,8 +4,9 @@
 //!   | owner | slot | slot |    each part: CRC-32, length as u32 LE, MessagePack; at fixed offsets
 //! ```
 //!
-//! Each run replaces the file once, durably. It then overwrites the slots in turn without a flush,
-//! so they survive the end of the process, but not that of the operating system.
+//! After each start, the node's first write replaces the whole file durably. Later writes alternate
+//! between the two slots without a flush. They survive a crash of the process, but not a crash of
+//! the operating system.
 
 use std::io::{self, ErrorKind::NotFound};
 use std::sync::Arc;
@@ -21,22 +22,26 @@ use super::files::{remove, results_file};
 
 const PART_BYTES: usize = RESULTS_BYTES_MAX + 4096;
 
-/// The run that writes the slots. This is stored, so it must not change.
+/// The header of the file, which identifies the build and boot that write the slots. This is
+/// stored, so its format must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     /// The id of the data directory. A recovery changes it, which invalidates the file.
     pub(super) store: [u8; 16],
     pub(super) build: u64,
     pub(super) boot: String,
-    /// The checkpoint on which this build first started.
+    /// The index of the checkpoint from which this build first started.
     pub(super) since: Index,
-    /// The results of the previous build. This build takes them again at each start, until a
-    /// checkpoint has them.
+    /// The results of the previous build. This build adopts them again at each start, until a
+    /// checkpoint contains them.
     pub(super) inherited: Option<Results>,
 }
 
-/// Decides how the run `own`, which starts on the checkpoint `own.since`, may replay a log with
-/// this `end`. Also returns what it records as the owner.
+/// Decides which batches this process may replay, and which recorded results it adopts.
+///
+/// `file` is the content of the results file, and `end` is the last index of the log. `own`
+/// describes this process, with the index of its checkpoint in `own.since`. Returns the plan, and
+/// the header to write.
 pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Owner) {
     let checkpoint = own.since;
     let mut parts = file.unwrap_or_default().chunks(PART_BYTES);
@@ -44,14 +49,16 @@ pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Ow
     let newest = parts.filter_map(decode::<Results>).max_by_key(|it| it.index);
     let is_absent = file.is_none() || owner.as_ref().is_some_and(|it| it.store != own.store);
     let (taken, replayable) = match (owner, newest) {
-        // An older release, a member of a cluster or a recovery has written the log.
+        // No results belong to this log, so all of it may be replayed. It comes from an older
+        // release, a member of a cluster or a recovery.
         _ if is_absent => (None, 0..Index::MAX),
         (Some(owner), _) if owner.build == own.build => {
             own.since = own.since.min(owner.since);
             (owner.inherited, owner.since + 1..Index::MAX)
         }
         (Some(owner), Some(slot)) if slot.index <= end => {
-            // Later batches were never answered, unless a reboot has lost a newer slot.
+            // Batches after the slot were never acknowledged, so replaying them is safe. After a
+            // reboot that is not certain, because a newer slot may have been lost.
             let until = if owner.boot == own.boot { Index::MAX } else { slot.index + 1 };
             let replayable = slot.base + 1..until;
             (Some(slot), replayable)
@@ -68,7 +75,8 @@ pub(crate) struct ResultsFile {
     root: Arc<dyn Disk>,
     name: String,
     owner: Owner,
-    /// The file, once this run has replaced it, and the slot that it has last written.
+    /// The open file, and the slot written last (1 or 2). `None` until this process has replaced
+    /// the file.
     open: Option<(Box<dyn DiskFile>, u64)>,
 }
 
@@ -87,7 +95,8 @@ impl ResultsFile {
                 "cannot write {}, so close the node before you change its program: {error}",
                 self.name
             );
-            // Without slots, another build takes no stale one for the newest. This needs no space.
+            // Cut off the slots, so that a later build cannot mistake stale results for the newest.
+            // Truncating works even on a full disk.
             let file = self.root.open(&self.name, OpenMode::Create)?;
             file.set_len(file.len()?.min(PART_BYTES as u64))
         })
@@ -107,7 +116,8 @@ impl ResultsFile {
                 file.write_at(slot * PART_BYTES as u64, &encode(results))?;
                 Some((file, slot))
             }
-            // A node may have thousands of groups without commands.
+            // Create no file while there is nothing to record. A node may have thousands of groups
+            // without commands.
             None if is_unused && is_missing() => None,
             None => {
                 let mut bytes = encode(&self.owner);

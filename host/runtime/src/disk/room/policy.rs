@@ -7,14 +7,15 @@
 //! ```
 //!
 //! Only a checkpoint lets a node trim its log, so the *reserve* for the next checkpoints comes
-//! first, and the log gets the rest. As the slack shrinks, these yield in order:
+//! first, and the log gets the rest (`log_room`). As the slack shrinks, the node cuts these in
+//! order:
 //!
 //! 1. Surplus spares, rewrites of checkpoint files, and all other files.
 //! 2. The distance between two checkpoints.
 //! 3. Pins on older checkpoints.
-//! 4. The oldest log, whether a peer or a backup needs it. Retained log yields only if the
-//!    configuration allows it. The log that must rebuild a damaged checkpoint never does.
-//! 5. Ordinary writes. They wait if the next checkpoints make room, and are refused otherwise.
+//! 4. The oldest log, even if a peer or a backup needs it. Retained log is trimmed only if the
+//!    configuration allows it. The log that must rebuild a corrupt checkpoint is never trimmed.
+//! 5. Ordinary writes. They wait if the next checkpoints free space, and are refused otherwise.
 //! 6. Essential writes, when the log is down to its last spare.
 
 use quorate_host_core::{SpaceDemand, Urgency};
@@ -91,7 +92,7 @@ pub(crate) struct Actions {
     pub(crate) allows_rewrites: bool,
     /// Whether the estimates of the checkpoints must be exact.
     pub(crate) counts_pages: bool,
-    /// Whether there may be room for writes once checkpoints cover the log.
+    /// Whether there may be free space for writes once checkpoints cover the log.
     pub(crate) checkpoints_suffice: bool,
     /// Whether a node that refuses ordinary writes takes the essential ones.
     pub(crate) allows_essential: bool,
@@ -102,7 +103,8 @@ pub(crate) struct Actions {
 pub(crate) struct GroupActions {
     pub(crate) urgency: Urgency,
     pub(crate) trim_through: Index,
-    /// Whether a newer checkpoint should replace a waiting one for which the disk has no room.
+    /// Whether a newer checkpoint should replace a waiting one for which the disk has no free
+    /// space.
     pub(crate) supersedes: bool,
     /// Whether the pins on older checkpoints must end now, because they may hold a replaced file.
     pub(crate) revokes_pins: bool,
@@ -159,8 +161,9 @@ pub(crate) fn decide(
     limit.is_short |= groups.iter().any(|it| {
         it.age_above(it.yields_through) == oldest && it.age_above(it.demand.core.covered) < oldest
     });
-    // A trim leaves the last height of a validator, which the log must copy forward before it can
-    // free a segment. The reserve lends the room for that, unless a checkpoint needs it first.
+    // A validator's last height survives a trim, so the log must copy it to a new segment before it
+    // can free the old one. Lend the log that space from the checkpoint reserve, unless a
+    // checkpoint is already waiting for space.
     let trim_suffices = held < log.segments && held + spares <= limit.files_max;
     if log.spares == 0 && release > 0 && !budget.is_stuck && trim_suffices {
         (limit.files_max, limit.lent_files) = (limit.files_max.saturating_add(spares), spares);
@@ -259,7 +262,7 @@ struct Budget<'a> {
     log_room: u64,
     /// Whether the checkpoints would fit even if their estimates were far too low.
     is_roomy: bool,
-    /// Whether a checkpoint has met a full disk.
+    /// Whether a checkpoint has hit a full disk.
     is_stuck: bool,
     /// Whether the state of such a group is smaller than its stored checkpoint.
     has_shrunk: bool,
@@ -268,7 +271,7 @@ struct Budget<'a> {
 impl<'a> Budget<'a> {
     fn of(volume: &'a Volume, demands: &[Demand]) -> Self {
         let sum = |part: fn(&Demand) -> u64| demands.iter().map(part).fold(0, u64::saturating_add);
-        // A long log leaves room for the growth that its newest entries will bring once applied.
+        // A long log has unapplied entries that may enlarge the state, so set some space aside.
         let headroom = volume.log.segments.saturating_sub(USUAL_SEGMENTS).min(SLACK_SEGMENTS);
         let capacity = volume.capacity.unwrap_or(u64::MAX);
         let capacity = capacity.saturating_sub(headroom * volume.segment_bytes);
@@ -297,8 +300,10 @@ impl<'a> Budget<'a> {
         self.peaks - self.files
     }
 
-    /// A checkpoint of deletes can take the room of a spare, and its file does not give that back.
-    /// The log then does without the spare, as long as the next checkpoints need little.
+    /// Returns whether the log must do with one spare segment less.
+    ///
+    /// Even a checkpoint of deletes can grow its file into the space of a spare, and the file does
+    /// not shrink again. The log accepts that loss while the next checkpoints need little space.
     fn must_forgo_a_spare(&self) -> bool {
         self.volume.spares > 1
             && self.reserve() <= self.volume.segment_bytes / 2
@@ -338,7 +343,7 @@ impl<'a> Budget<'a> {
         self.log_room.saturating_sub(self.volume.log_bytes(segments))
     }
 
-    /// Returns the room that a growing state must leave the log. Files do not shrink with their
+    /// Returns the space that a growing state must leave the log. Files do not shrink with their
     /// state, so a log without this margin would stay cramped after any deletes.
     fn least_log_bytes(&self) -> u64 {
         let margin = (self.peaks / 4).min((SLACK_SEGMENTS + 1) * self.volume.segment_bytes);
@@ -359,7 +364,7 @@ impl<'a> Budget<'a> {
         let old = log.segments.saturating_sub(1);
         let fitting = (self.log_room / segment_bytes).saturating_sub(spares + SLACK_SEGMENTS);
         let for_slack = log.segments.saturating_sub(fitting);
-        // Only failed writes show a quota, or a disk that does not tell its free space.
+        // Only failed writes show a quota, or a disk that does not report its free space.
         let for_failure = match (self.is_stuck, log.is_disk_full) {
             (true, _) => old,
             (false, true) if for_slack == 0 => log.segments / 2,
@@ -373,7 +378,7 @@ impl<'a> Budget<'a> {
     /// Returns how soon a checkpoint must free `uncovered` segments and settle `growth`, while the
     /// log cannot get below `held` segments.
     ///
-    /// `Soon` begins when a quarter of the room is spent, so the checkpoint comes at half of it.
+    /// `Soon` begins when a quarter of the space is spent, so the checkpoint comes at half of it.
     /// The other half is for the log that is written until it is stored.
     fn urgency(&self, uncovered: u64, growth: u64, held: u64) -> Urgency {
         let by_share = |spent: u64, left: u64| match spent {
@@ -394,7 +399,7 @@ impl<'a> Budget<'a> {
     }
 
     /// A file keeps the pages that it gains under a pin. They must fit beside the present log and
-    /// its surplus, and may cost the log at most half of its room.
+    /// its surplus, and may cost the log at most half of its space.
     fn revokes_pins(&self) -> bool {
         let slack = self.slack(self.volume.log.segments + SLACK_SEGMENTS);
         self.pinned > slack - slack / SLACK_PER_SURPLUS

@@ -36,7 +36,8 @@ pub struct SnapshotsConfig {
     pub(crate) is_lockstep: bool,
     /// Whether the groups keep their states in databases, so that only an export can be sent.
     pub(crate) has_databases: bool,
-    /// Whether the engines compare the seals of the snapshots that arrive.
+    /// Whether to compute the seal (a hash of the whole content) of each received snapshot, because
+    /// the engines compare seals.
     pub(crate) needs_seals: bool,
 }
 

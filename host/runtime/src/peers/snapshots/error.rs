@@ -113,7 +113,7 @@ pub enum TransferError {
     NotInstalled(Index, #[source] CheckpointError),
 }
 
-/// The traits of the transport have text as their error.
+/// The transport's traits use `String` as their error type.
 impl From<TransferError> for String {
     fn from(error: TransferError) -> Self {
         error.to_string()

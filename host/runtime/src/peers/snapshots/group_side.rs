@@ -19,7 +19,7 @@ pub(super) struct GroupSide {
     pub(super) log: LogReader,
     /// Whether the newest checkpoint is only the position of a state that is lost.
     pub(super) is_state_lost: AtomicBool,
-    /// Whether only a snapshot can end the lack of space.
+    /// Whether the group is out of disk space, and can continue only with a snapshot.
     pub(super) is_stuck: AtomicBool,
     /// The plan of the most recently sent checkpoint.
     pub(super) plan: Mutex<Option<Arc<SnapshotPlan>>>,

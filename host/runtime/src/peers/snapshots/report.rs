@@ -32,7 +32,7 @@ pub enum SnapshotReport {
         index: Index,
         /// The engine's mark in the snapshot.
         mark: Bytes,
-        /// The seal of the snapshot, if the engine compares it.
+        /// A hash of the whole snapshot, if the engine compares snapshots between nodes.
         seal: Option<Seal>,
         /// The head from the sender's engine.
         head: Bytes,

@@ -27,7 +27,8 @@ use super::shared::Shared;
 /// acknowledges the transfer.
 const READ_BACK_PER_SECOND: u64 = 16 << 20;
 
-/// The pause after a transfer that has failed again. The engine repeats it at once.
+/// How long to delay the report of a repeated failure. The engine retries as soon as it gets the
+/// report, and would otherwise spin.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// See [`Snapshots::send`](super::Snapshots::send).
@@ -174,7 +175,7 @@ async fn plan(
 }
 
 /// Passes a read error on. A failing disk is also reported to the group, which then
-/// stops. Damage is left to the scrub, because memory may have the only copy of the state.
+/// stops. Corruption is left to the scrub, because memory may have the only copy of the state.
 fn report_read_error(
     shared: &Shared,
     (group, index): (GroupId, Index),

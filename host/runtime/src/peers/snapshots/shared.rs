@@ -34,7 +34,7 @@ pub(super) struct Shared {
     pub(super) closing: watch::Sender<bool>,
     /// Set when a snapshot is refused for lack of space.
     pub(super) lacks_room: Arc<AtomicBool>,
-    /// How much space it has lacked, until the room takes this number and trims the log.
+    /// How many bytes the snapshot lacked. `Room` takes this number, and trims the log.
     pub(super) lacking_bytes: Arc<AtomicU64>,
     state: Mutex<TransfersState>,
 }
@@ -94,7 +94,8 @@ impl Shared {
         bytes: u64,
     ) -> Result<(), TransferError> {
         let is_stuck = side.is_stuck.load(Ordering::Relaxed);
-        // A snapshot that barely fits would take the room for a later, smaller one.
+        // A group that is out of space needs a margin of half the snapshot's size. A snapshot that
+        // barely fits would leave no space for a later, smaller one.
         let least = self.config.free_bytes_min;
         let needed = bytes.saturating_add(if is_stuck { bytes / 2 + least / 4 } else { least });
         let Some(free) = side.store()?.free_bytes().filter(|free| *free < needed) else {
