@@ -25,7 +25,9 @@ pub struct BatchEncoder {
 }
 
 impl BatchEncoder {
-    /// Encodes `frames` in order. If the batch is decided, its group rises to `protocol`.
+    /// Encodes `frames` in order, as a batch of version `protocol`.
+    ///
+    /// Deciding the batch raises the group's protocol version to `protocol`, if it was lower.
     ///
     /// # Panics
     ///

@@ -62,7 +62,8 @@ pub struct Inherited {
 pub struct Founding {
     /// The engine's opaque metadata, stored with the checkpoint at the inherited index.
     pub mark: Bytes,
-    /// The [`Record::State`](crate::Record::State) in a log that begins after that index.
+    /// The [`Record::State`](crate::Record::State) for the new log, which begins after the
+    /// inherited index.
     pub state: Option<Bytes>,
 }
 
@@ -71,7 +72,8 @@ pub trait EngineDriver: Send + Sync + 'static {
     /// The name that selects this driver.
     const NAME: &'static str;
 
-    /// What the driver tolerates and offers. A wrapper must forward it.
+    /// The faults that the driver tolerates and the features that it offers. A driver that wraps
+    /// another must forward this constant.
     const CAPABILITIES: Capabilities;
 
     /// The driver's settings in `[driver.NAME]`.

@@ -67,8 +67,10 @@ pub trait Engine: fmt::Debug + Send {
         let _ = (now, node, out);
     }
 
-    /// Returns whether the engine also wants that hint about a node that is *overdue*: silent for
-    /// 400 ms, and for much longer than it has recently been. The default returns `false`.
+    /// Returns whether the host should also call `peer_gone` for a peer that is *overdue*.
+    ///
+    /// A peer is overdue when it has been silent for 400 ms, and for much longer than its recent
+    /// pauses. The default returns `false`.
     fn suspects_overdue_peers(&self) -> bool {
         false
     }
@@ -154,7 +156,8 @@ pub trait Engine: fmt::Debug + Send {
         None
     }
 
-    /// Returns whether members may lie about the time. The host calls this once.
+    /// Returns whether members may be Byzantine, and so propose false timestamps. The host calls
+    /// this once.
     ///
     /// If they may, a decided batch only proves that an honest member's clock was within the
     /// allowed drift of its timestamp. Trusting the timestamp itself would let every batch advance
@@ -185,16 +188,19 @@ pub trait Engine: fmt::Debug + Send {
         Membership::default()
     }
 
-    /// Gets a snapshot from a peer, and no further log until then.
+    /// Asks the engine to fetch a snapshot from a peer, and to accept no more entries until then.
     ///
-    /// If this node has lost its state, the host calls this directly after opening the engine at
-    /// the checkpoint that the state had reached. It discards all batches until the engine delivers
-    /// an install, and reports none of them as applied. The snapshot may have the index of that
-    /// checkpoint. The host also calls this on a running follower whose disk has no room for the
-    /// log that it lacks. [`Input::Waiting`] follows that call, and both may be repeated.
+    /// The host calls this in two situations:
     ///
-    /// Until the install, the engine must not propose, and must keep its votes and acknowledged
-    /// entries.
+    /// - This node has lost its state. The call directly follows the opening of the engine at the
+    ///   checkpoint that the state had reached. Until the engine delivers a snapshot to install,
+    ///   the host discards all batches and reports none as applied. The snapshot may have the same
+    ///   index as that checkpoint.
+    /// - A running follower has too little free disk space for the entries that it lacks.
+    ///   [`Input::Waiting`] follows the call. The host may repeat both the call and the input.
+    ///
+    /// Until the snapshot is installed, the engine must not propose. It must keep its votes and the
+    /// entries that it has acknowledged.
     ///
     /// # Errors
     ///

@@ -1,14 +1,16 @@
-//! Decides whether an empty data directory may found a cluster. It looks the same at the first
-//! start as after a disk loss.
+//! Decides whether an empty data directory may found (bootstrap) a cluster.
+//!
+//! A directory is empty both at the first start and after a disk loss. After a disk loss, the node
+//! must not create a second cluster. Two files distinguish the cases:
 //!
 //! ```text
 //!   init-cluster ---> KEY.founding (the permit: a deadline)
 //!                       '---> KEY.founded (id of the only directory that may found alone)
 //! ```
 //!
-//! Both files are stored next to a key of the node, so they outlive the data directory. Their names
-//! must not change. Several founders record nothing, because they recognise each other's
-//! directories.
+//! Both files are stored next to the node's key file, so they outlive the data directory. Their
+//! names must not change. `KEY.founded` is written only for a sole founder: several founders
+//! recognise each other's directories instead.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -18,8 +20,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 
-/// How long a permit is valid by default. Files that are deployed later may be replacing a lost
-/// machine, whose cluster other nodes have joined.
+/// How long a permit to found a cluster is valid by default.
+///
+/// The permit expires because the same files may later be deployed to replace a lost machine. Other
+/// nodes may have joined the cluster by then, so the replacement must not found it again.
 pub const FOUND_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Determines which data directory of a node may found its cluster.
@@ -32,7 +36,7 @@ enum FounderStore {
     NextToKey(PathBuf),
 }
 
-/// The content of `KEY.founding`. The field name must not change.
+/// The permit to found a cluster, as stored in `KEY.founding`. The field name must not change.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Permission {
@@ -53,12 +57,14 @@ impl Founder {
         Self(FounderStore::NextToKey(key))
     }
 
-    /// Returns whether this new directory founds the cluster alone. The choice of a directory is
-    /// final.
+    /// Returns whether the new data directory with this id may found the cluster as its only
+    /// member.
+    ///
+    /// The first directory that gets `true` is recorded. Any other directory then gets `false`.
     ///
     /// # Errors
     ///
-    /// The files next to the key are unusable.
+    /// The files next to the key cannot be read, parsed or written.
     pub fn founds_with(&self, directory: &[u8; 16]) -> Result<bool, FoundingError> {
         match &self.0 {
             FounderStore::Memory(first) => Ok(first.get_or_init(|| *directory) == directory),
@@ -66,12 +72,14 @@ impl Founder {
         }
     }
 
-    /// Returns whether a new directory may found the cluster together with others. It may without a
-    /// permit, because a second cluster needs the loss of all their disks.
+    /// Returns whether a new data directory may found the cluster together with other founders.
+    ///
+    /// Only an expired permit forbids this. A missing permit does not, because the founders could
+    /// create a second cluster only if all of them lost their disks.
     ///
     /// # Errors
     ///
-    /// The permit is unusable.
+    /// The permit cannot be read or parsed.
     pub fn founds_with_others(&self) -> Result<bool, FoundingError> {
         match &self.0 {
             FounderStore::Memory(_) => Ok(true),
@@ -79,7 +87,7 @@ impl Founder {
         }
     }
 
-    /// Deletes the permit and the record of its use, for a cluster that starts over.
+    /// Deletes `KEY.founding` and `KEY.founded`, so that the cluster can be created again.
     ///
     /// # Errors
     ///
@@ -90,8 +98,10 @@ impl Founder {
         files.iter().filter(|file| file.exists()).try_for_each(fs::remove_file)
     }
 
-    /// Explains a refusal of [`founds_with`](Self::founds_with), unless another directory has
-    /// founded the cluster.
+    /// Explains a refusal of [`founds_with`](Self::founds_with): the permit is missing or expired.
+    ///
+    /// Returns `None` if another directory has already founded the cluster, or if the choice is
+    /// kept in memory.
     pub fn missing_permission(&self) -> Option<String> {
         let FounderStore::NextToKey(key) = &self.0 else { return None };
         if key.with_extension("founded").exists() {
@@ -119,13 +129,13 @@ pub fn permit_founding(key_file: &Path) -> io::Result<()> {
     permit_founding_within(key_file, FOUND_WITHIN)
 }
 
-/// Like [`permit_founding`], with another deadline.
+/// Like [`permit_founding`], but the permit expires after `within`.
 ///
 /// # Errors
 ///
 /// As [`permit_founding`].
 pub fn permit_founding_within(key_file: &Path, within: Duration) -> io::Result<()> {
-    // The integers of TOML are signed.
+    // TOML integers are signed, so the deadline must fit in an `i64`.
     let until = unix_time().saturating_add(within.as_secs()).min(i64::MAX.unsigned_abs());
     let text = format!(
         "# Until this Unix time, the first data directory opened with the key next to this \
@@ -141,10 +151,10 @@ pub enum FoundingError {
     /// A file cannot be read.
     #[error("{0:?} cannot be read: {1}")]
     Unreadable(PathBuf, #[source] io::Error),
-    /// The permit has an invalid content.
+    /// The permit, `KEY.founding`, cannot be parsed.
     #[error("{0:?} is not a valid `quorate init-cluster` file: {1}")]
     Malformed(PathBuf, #[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The founding cannot be recorded.
+    /// `KEY.founded`, which records the founding directory, cannot be written.
     #[error(
         "{0:?} cannot be written: {1}; this file records the data directory that founded the \
          cluster, so that no other directory founds it again"
@@ -152,6 +162,7 @@ pub enum FoundingError {
     Unwritable(PathBuf, #[source] io::Error),
 }
 
+/// Implements `Founder::founds_with` with the files next to `key`.
 fn founds(key: &Path, directory: &[u8; 16]) -> Result<bool, FoundingError> {
     let founded = key.with_extension("founded");
     let name = format!("{:032x}\n", u128::from_be_bytes(*directory));
@@ -165,7 +176,7 @@ fn founds(key: &Path, directory: &[u8; 16]) -> Result<bool, FoundingError> {
     Ok(true)
 }
 
-/// Returns `None` if there is no permit.
+/// Returns whether the permit is still within its deadline, or `None` if there is no permit.
 fn is_permit_valid(key: &Path) -> Result<Option<bool>, FoundingError> {
     let path = key.with_extension("founding");
     let Some(text) = read(&path)? else { return Ok(None) };

@@ -1,8 +1,9 @@
-//! The rules of the protocol versions before 6, as functions of the version.
+//! How batches of protocol versions before 6 differ. Each function returns whether its rule applies
+//! to a given version.
 
 use crate::ProtocolVersion;
 
-/// A batch has no date.
+/// Returns whether batches of this version record no calendar time.
 pub(crate) fn lacks_dates(protocol: ProtocolVersion) -> bool {
     protocol < ProtocolVersion::V4
 }

@@ -6,7 +6,7 @@ use serde::Deserialize;
 /// Maximum nesting depth. Our own encodings stay within it.
 const DEPTH_MAX: usize = 8;
 
-/// Why bytes are not exactly one value.
+/// Why bytes cannot be decoded as exactly one value.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
@@ -29,7 +29,7 @@ pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("encoding to memory cannot fail")
 }
 
-/// Like [`encode`], at the end of `bytes`.
+/// Like [`encode`], but appends the encoding to `bytes`.
 pub fn append<T: serde::Serialize>(bytes: &mut Vec<u8>, value: &T) {
     rmp_serde::encode::write(bytes, value).expect("encoding to memory cannot fail");
 }

@@ -24,7 +24,7 @@ pub enum ProtocolVersion {
     V5 = 5,
     /// The state records the [id of its history](quorate_replicator::HistoryId).
     V6 = 6,
-    /// Checkpoints have the accepted frames. Only a group that
+    /// Checkpoints include the accepted frames. Only a group that
     /// [keeps frames](quorate_replicator::StateMachine::keeps_frames) rises to this version.
     V7 = 7,
 }
@@ -36,8 +36,10 @@ impl ProtocolVersion {
     /// The oldest version that this program proposes.
     pub const OLDEST_PROPOSED: Self = Self::V6;
 
-    /// Returns the newest version that a group supports. One that keeps no frames would gain
-    /// nothing from version 7, and would lose the way back to a program without it.
+    /// Returns the newest version that a group may use.
+    ///
+    /// A group whose state machine keeps no frames stays at version 6. Version 7 would gain it
+    /// nothing, and would prevent a rollback to a release that lacks version 7.
     pub const fn newest_for(keeps_frames: bool) -> Self {
         if keeps_frames { Self::V7 } else { Self::V6 }
     }

@@ -26,7 +26,7 @@ impl Tag {
 
 impl std::fmt::Debug for Tag {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The first bytes tell candidates apart well enough for a trace.
+        // The first four bytes are enough to distinguish candidates in a trace.
         write!(f, "{:02x}{:02x}{:02x}{:02x}", self.0[0], self.0[1], self.0[2], self.0[3])
     }
 }

@@ -9,8 +9,8 @@ use crate::{Index, Tag};
 pub struct RetainedLog<'a> {
     /// Returns the tag of an entry, without reading the disk.
     pub tag_at: &'a dyn Fn(Index) -> Option<Tag>,
-    /// Whether an edit of the program may have changed what these entries do. A node without any
-    /// state should then get a snapshot.
+    /// Whether a code change may have altered what these entries do when they are applied. A node
+    /// without any state should then get a snapshot instead of replaying them.
     pub may_be_outdated: bool,
 }
 

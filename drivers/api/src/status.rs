@@ -11,8 +11,10 @@ pub struct EngineStatus {
     pub role: Role,
     /// The ballot number: term or height.
     pub term: u64,
-    /// The proposer, if known. The node reports it as the leader, so an engine whose proposers
-    /// take turns leaves it out while that proposer or a quorum is unreachable.
+    /// The node that proposes the next batch, if known.
+    ///
+    /// The status shows this node as the leader. An engine whose proposers take turns therefore
+    /// reports `None` while it cannot reach the current proposer or a quorum.
     pub proposer: Option<NodeId>,
     /// The last index that this node knows to be decided.
     pub decided: Index,

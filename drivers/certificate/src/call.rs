@@ -211,11 +211,12 @@ impl CallKey {
         self.key.to_bytes()
     }
 
-    /// Returns the key with these [bytes](Self::to_bytes), for the same cluster as this key.
+    /// Restores a key from the output of [`to_bytes`](Self::to_bytes). The new key signs for the
+    /// same cluster as `self`.
     ///
     /// # Errors
     ///
-    /// The bytes are no key.
+    /// The bytes are not a valid private key.
     pub fn with_bytes(&self, bytes: &[u8]) -> Result<Self, Malformed> {
         Ok(Self::of(&self.genesis, SigningKey::from_bytes(bytes)?))
     }

@@ -11,7 +11,7 @@ use crate::validator::{VALIDATORS_MAX, Validator, ValidatorSet, ValidatorSetErro
 /// Maximum number of changes in a batch.
 pub const CHANGES_MAX: usize = 16;
 
-/// Maximum size of the note in a validator change: room for 100 approvals with the largest
+/// Maximum size of the note in a validator change: enough for 100 approvals with the largest
 /// signatures.
 pub const NOTE_BYTES_MAX: usize = 384 << 10;
 

@@ -12,12 +12,13 @@ use crate::parse_error::ParseError;
 #[serde(rename_all = "lowercase")]
 #[allow(clippy::exhaustive_enums)]
 pub enum FaultModel {
-    /// Less than a third of the voting power may fail arbitrarily: lie, vote twice or stay silent.
+    /// Less than a third of the voting power may fail arbitrarily: send false messages, vote twice
+    /// or stay silent.
     ///
     /// A quorum is more than two thirds. Three equal validators are therefore all needed, and
     /// tolerating one failure takes at least four.
     Byzantine,
-    /// Less than half of the voting power may crash, and no validator may lie.
+    /// Less than half of the voting power may crash, and no validator may be Byzantine.
     ///
     /// A quorum is more than half. A single Byzantine validator can break safety.
     Crash,

@@ -277,7 +277,7 @@ const fn rotate_every() -> NonZeroU64 {
     ROTATE_EVERY
 }
 
-/// Why the fields of a file do not form a genesis.
+/// Why a parsed genesis file is invalid.
 #[derive(Debug, thiserror::Error)]
 enum FileError {
     #[error("cluster must have 32 lower-case hexadecimal digits")]

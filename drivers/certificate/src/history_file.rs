@@ -164,8 +164,8 @@ pub enum HistoryFileError {
 
 /// Verifies a history written by [`HistoryWriter`], reading one record at a time.
 ///
-/// `genesis` must come from a trusted source, because anybody can make a history of their own keys.
-/// `tip` is a height and header id that the history must contain.
+/// `genesis` must come from a trusted source: an attacker can forge a valid history for a genesis
+/// that lists the attacker's keys. `tip` is a height and header id that the history must contain.
 ///
 /// # Errors
 ///

@@ -1,4 +1,4 @@
-//! The error for the text forms of tips, keys and names.
+//! The error for parsing tips, public keys, and the names of fault models and signature schemes.
 
 use crate::codec::Malformed;
 
@@ -6,7 +6,7 @@ use crate::codec::Malformed;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ParseError {
-    /// This text is not a tip.
+    /// The text is not a tip, which names a batch of a history as `HEIGHT:HASH`.
     #[error(
         "invalid tip {0:?}; write HEIGHT:HASH as an audit prints it, with 64 hexadecimal digits"
     )]
@@ -17,13 +17,13 @@ pub enum ParseError {
     /// No signature scheme has this name.
     #[error("unknown signature scheme {0:?}; expected `ed25519`, `ml-dsa-65` or `hybrid`")]
     UnknownScheme(String),
-    /// The key does not begin with a scheme.
+    /// The key lacks its `SCHEME:` prefix.
     #[error("expected a key of the form SCHEME:HEX, as in ed25519:0a1b...")]
     KeyWithoutScheme,
     /// The key is not in hexadecimal.
     #[error("expected pairs of lower-case hexadecimal digits after the scheme of the key")]
     KeyNotHexadecimal,
-    /// The bytes are not a key of their scheme.
+    /// The bytes are not a valid key of the named scheme.
     #[error(transparent)]
     InvalidKey(#[from] Malformed),
 }

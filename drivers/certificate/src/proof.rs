@@ -119,7 +119,8 @@ impl DecidedFrame {
 
     /// Verifies the proof.
     ///
-    /// `genesis` must come from a trusted source, because anybody can sign with other keys.
+    /// `genesis` must come from a trusted source: an attacker can forge a valid proof for a genesis
+    /// that lists the attacker's keys.
     ///
     /// # Errors
     ///

@@ -72,7 +72,7 @@ pub struct LocalEngine {
     in_flight: VecDeque<(Seq, Index)>,
 }
 
-/// A stored entry that does not continue the log of this driver.
+/// A stored entry that follows a gap in the log, or that another driver wrote.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "unexpected log entry at index {index} ({tag:?}) after index {last}: the log belongs to \

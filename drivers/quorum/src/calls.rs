@@ -77,7 +77,8 @@ impl Calls {
     }
 }
 
-/// A call that fails verification. The message addresses the client.
+/// A call (frames that a client signs together) that fails verification. The error message is
+/// written for the client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) struct InvalidCall {
     frame: Option<FrameId>,

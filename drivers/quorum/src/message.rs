@@ -95,7 +95,7 @@ pub(crate) enum PeerMessage {
     Approvals { epoch: u64, change_proposal: Bytes, approvals: Vec<(u64, Signature)> },
 }
 
-/// The steps by which a node tells a slow response from a lost one.
+/// The messages with which a node distinguishes a slow response from a lost one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
     /// Travels ahead of the response.

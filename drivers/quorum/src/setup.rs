@@ -13,7 +13,7 @@ use quorate_replicator::support::key_file;
 use crate::config::QuorumConfig;
 use crate::keys::SignatureCache;
 
-/// Maximum size of a genesis file: room for 100 validators with the longest keys in hexadecimal.
+/// Maximum size of a genesis file: enough for 100 validators with the longest keys in hexadecimal.
 const GENESIS_BYTES_MAX: u64 = 1 << 20;
 
 /// Maximum size of a key file.
@@ -72,7 +72,8 @@ pub struct SetupError {
     problem: Box<FileProblem>,
 }
 
-/// Each text continues that of [`SetupError`].
+/// What is wrong with the file. Each message is appended to the setting and path that
+/// [`SetupError`] prints.
 #[derive(Debug, thiserror::Error)]
 enum FileProblem {
     #[error(" cannot be read: {0}; `quorate init-cluster --driver quorum` creates this file")]

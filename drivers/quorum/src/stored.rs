@@ -11,13 +11,13 @@ use crate::state_record::StateRecord;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoredError {
-    /// The mark cannot be decoded.
+    /// The mark, which is the engine's metadata in a checkpoint, cannot be decoded.
     #[error("invalid checkpoint metadata: {0}")]
     MalformedMark(#[from] Malformed),
     /// A validator change in the mark fails verification.
     #[error("invalid checkpoint metadata: {0}")]
     InvalidChange(#[source] HistoryError),
-    /// The validators in the mark do not follow from its changes.
+    /// The mark's validator set is not the result of the validator changes that the mark lists.
     #[error("the checkpoint's validator set does not match its validator changes")]
     OtherValidators,
     /// The state record is malformed, or belongs to another group or genesis.

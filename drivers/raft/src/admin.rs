@@ -223,7 +223,9 @@ fn start_member_change(
         has_wrong_directory: &|node| peers.has_wrong_directory(node),
     };
     let Plan { goal, action } = planner.plan(change).map_err(|refusal| {
-        // Followers do not hear each other, so a new leader does not know yet who is up.
+        // Followers do not talk to each other, so a new leader does not know yet which members are
+        // up. If the change fails only for that reason, answer `NotLeader`, which the caller can
+        // retry.
         let with_all_up = Planner { is_reachable: &|_| true, ..planner };
         match core.is_new_leader() && with_all_up.plan(change).is_ok() {
             true => AdminError::NotLeader { leader: None },

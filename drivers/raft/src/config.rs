@@ -16,11 +16,11 @@ const APPEND_BYTES_MAX: usize = 1 << 20;
 pub struct RaftConfig {
     /// How long a follower waits for the leader before it starts an election, from 20 ms to 60 s.
     ///
-    /// The actual wait is random, between 1 and 1.5 times this value. A value below the pauses of
-    /// disk, network or scheduler causes needless leader changes.
+    /// The actual wait is random, between 1 and 1.5 times this value. If the disk, the network or
+    /// the scheduler pauses for longer than this, the leader changes needlessly.
     ///
-    /// With at most a second, the followers of a leader that has so far been punctual replace it
-    /// after 400 ms of silence.
+    /// If the value is one second or less, followers can also act sooner: they replace a leader
+    /// after 400 ms of silence, provided that its messages have been arriving on time.
     #[serde(with = "humantime_serde")]
     pub election_timeout: Duration,
     /// How often an idle leader sends heartbeats; at most a third of the election timeout.

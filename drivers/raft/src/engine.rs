@@ -429,7 +429,8 @@ impl Engine for RaftEngine {
         self.suspect(node, out);
     }
 
-    /// A longer timeout says that the operator expects longer pauses.
+    /// Suspects silent peers early only if the election timeout is at most a second. An operator
+    /// who sets a longer timeout expects longer pauses.
     fn suspects_overdue_peers(&self) -> bool {
         self.timing.election_timeout <= UNREACHABLE_AFTER
     }

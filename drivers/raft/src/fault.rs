@@ -8,7 +8,9 @@ use crate::core::CoreError;
 use crate::errors::Unreadable;
 use crate::membership::MEMBERS_MAX;
 
-/// Why the engine cannot start, or must stop. Each input returns this type, so it stays small.
+/// Why the engine cannot start, or must stop.
+///
+/// Handling any input returns a `Result` with this error, so large fields are boxed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Fault {
     #[error(transparent)]

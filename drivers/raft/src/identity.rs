@@ -1,4 +1,4 @@
-//! How a data directory becomes a member, and tells other nodes which member it is.
+//! How a data directory becomes a member, and announces to other nodes which member it is.
 //!
 //! `founding` decides when a node becomes a member, `participation` persists that decision and
 //! starts the core, and `hellos` sends the messages.

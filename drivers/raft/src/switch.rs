@@ -60,7 +60,7 @@ pub(crate) fn check_has_all_commits(
     })
 }
 
-/// Why a node cannot know that it has all committed entries.
+/// Why this node may lack committed entries, and so cannot switch to another driver.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MayLackCommits {
     #[error(

@@ -17,8 +17,9 @@
 //! 1. An operation that changes keys takes exactly one revision, and no other takes any. After a
 //!    restore, the revision jumps with that of the namespace, and all before it is compacted.
 //! 2. The state at the compacted revision stays readable, and so do that revision's events.
-//! 3. Earlier versions take about a quarter of the room that live data leaves. Beyond that, the
-//!    key space compacts itself, after a grace of five seconds if there is room.
+//! 3. Earlier versions may take about a quarter of the space that live data leaves free. Beyond
+//!    that, the key space compacts itself. It first waits five seconds, if it has enough free
+//!    space.
 //! 4. Deletes, compactions and the end of a lease succeed in a full state.
 //! 5. A lease never ends early, because it expires in log time.
 

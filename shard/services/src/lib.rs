@@ -1,7 +1,8 @@
-//! The services in the namespaces of a quorate cluster. Applications reach them through `quorate`.
+//! Services built on quorate's namespaces. Applications use them through the `quorate` crate.
 //!
-//! [`lock`], [`events`] and [`etcd`] each have an [extension](quorate_shard::Extension) of the
-//! store, which every node applies. [`state`] and [`watch`] only call the store.
+//! [`lock`], [`events`] and [`etcd`] each add an [extension](quorate_shard::Extension) to the
+//! store, which runs in the state machine of every node. [`state`] and [`watch`] add none, and only
+//! call the store.
 
 pub mod etcd;
 pub mod events;

@@ -26,8 +26,8 @@ use crate::Refusal;
 
 const DONE: u8 = 0;
 const REFUSED: u8 = 1;
-/// The status of a [stored reply](crate::extension::idempotency). Only the key's own client meets
-/// it.
+/// The status of a [stored reply](crate::extension::idempotency), which answers a repeated
+/// idempotency key. Only the client that owns the key sees it.
 pub(crate) const REPEATED: u8 = 2;
 
 /// Maximum nesting depth. Exceeds that of any valid body, and keeps a malicious one from

@@ -1,19 +1,20 @@
-//! The rules of the protocol versions before 6, as functions of the version.
+//! The behaviour of protocol versions before 6. Each function returns whether the rule in its
+//! comment applies to a given version.
 //!
-//! No node proposes such a batch, but old logs and backups hold them. Their replies are hashed, so
-//! these rules must not change.
+//! Nodes no longer propose batches of these versions, but they replay them from old logs and
+//! backups. The replies are part of the history hash, so these rules must not change.
 
-/// The operations that edit a policy, or revoke a key, are unknown.
+/// The access policy operations `EDIT` and `REVOKE` do not exist.
 pub(crate) const fn lacks_policy_edits(protocol: u8) -> bool {
     protocol < 4
 }
 
-/// An operation with an idempotency key is unknown.
+/// Operations cannot have an idempotency key.
 pub(crate) const fn lacks_idempotency_keys(protocol: u8) -> bool {
     protocol < 4
 }
 
-/// All operations of replicated types are unknown.
+/// The operations of replicated types do not exist.
 pub(crate) const fn lacks_types(protocol: u8) -> bool {
     protocol < 4
 }
@@ -23,12 +24,12 @@ pub(crate) const fn lacks_jumps(protocol: u8) -> bool {
     protocol < 4
 }
 
-/// The renewal of a lease has no rate of its own.
+/// Rate limits count the renewal of a lease as an ordinary write.
 pub(crate) const fn charges_renewals_as_writes(protocol: u8) -> bool {
     protocol < 5
 }
 
-/// The operations that record the shape of a type, or handle its effects, are unknown.
+/// The operations that record the shape of a type, or handle its effects, do not exist.
 pub(crate) const fn lacks_shapes(protocol: u8) -> bool {
     protocol < 5
 }
@@ -38,22 +39,22 @@ pub(crate) const fn lacks_effects(protocol: u8) -> bool {
     protocol < 5
 }
 
-/// A changed value keeps the plain encoding.
+/// A value that is stored in the plain MessagePack encoding keeps that encoding when it changes.
 pub(crate) const fn keeps_plain_values(protocol: u8) -> bool {
     protocol < 5
 }
 
-/// The runner of effects is not exempt from limits.
+/// The rate and size limits of the access policy also apply to the process that runs effects.
 pub(crate) const fn limits_the_runner(protocol: u8) -> bool {
     protocol < 6
 }
 
-/// The operations that complete or drop one effect are unknown.
+/// The operations that complete or drop a single effect do not exist.
 pub(crate) const fn lacks_effect_completion(protocol: u8) -> bool {
     protocol < 6
 }
 
-/// The id of an effect does not count the moves of its namespace.
+/// The id of an effect does not include how often its namespace has moved between groups.
 pub(crate) const fn effect_ids_ignore_moves(protocol: u8) -> bool {
     protocol < 6
 }

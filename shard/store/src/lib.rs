@@ -31,7 +31,7 @@
 //!    the size of the state. The plain fields of [replicated types](state) are the exception.
 //! 5. **The state is bounded.** At most [`Limits::state_bytes_max`] bytes are charged, counted the
 //!    same way on all nodes. Growth beyond the limit is refused at apply time, and deletes still
-//!    succeed. Change history is evicted to make room for data. The limit is itself replicated
+//!    succeed. Change history is evicted to free space for data. The limit is itself replicated
 //!    state. A value of a replicated type is charged a fixed amount, and an extension may
 //!    [exceed](ShardContext::put_beyond_limits) the limit with its tombstones.
 //! 6. **No input can stop the machine.** Every payload gets a reply, and decoding is bounded and

@@ -414,7 +414,8 @@ impl ShardMachine {
                 position,
             };
             let applied = operation.apply(kind, body, answer.begin());
-            // The reply does not show that the effect was already completed.
+            // A repeated completion of an effect does nothing, but gets the same reply as the
+            // first. Mark the frame as void here, so that subscribers do not receive it.
             let is_void = kind == COMPLETE_EFFECT && applied == Ok(false);
             self.reply(applied.map(drop), outcomes);
             if is_void {

@@ -1,4 +1,4 @@
-//! Reads the MessagePack of an application's types, in the forms that `rmp-serde` cannot.
+//! MessagePack readers for an application's types, for the cases that `rmp-serde` cannot handle.
 
 mod marked;
 mod outline;

@@ -24,8 +24,8 @@ use node::{NODE_MAX, Node};
 use path::Path;
 use sorted::Sorted;
 
-/// The rows in each leaf of a restored table. Leaves have room left, so that the first writes after
-/// a restore do not split all of them.
+/// The rows in each leaf of a restored table. Leaves have spare capacity, so that the first writes
+/// after a restore do not split all of them.
 const LOADED_LEAF_ROWS: usize = NODE_MAX * 3 / 4;
 
 /// Rows in key order. An empty table allocates nothing.

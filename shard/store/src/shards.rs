@@ -172,7 +172,8 @@ impl Shards {
         Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)))
     }
 
-    /// Answers a query about the whole group that `shard` addresses.
+    /// Answers a query about a whole group: the group that `shard` is addressed to, or else its
+    /// home group.
     fn answer_of_group(
         &self,
         shard: &ShardKey,
@@ -378,7 +379,8 @@ impl Shards {
         self.policies.default_rules.get_or_init(|| rules);
     }
 
-    /// Returns the rules for groups whose policy has none. Without them, those groups allow all.
+    /// Returns the access rules for groups whose policy has no rule. With `None`, those groups
+    /// allow everything.
     #[inline]
     pub fn default_rules(&self) -> Option<&DefaultRules> {
         self.policies.default_rules.get()
@@ -503,13 +505,14 @@ const fn owner(route: Route) -> Option<GroupId> {
 
 /// The methods of [`Shards`] that only the other crates of quorate call.
 pub trait ShardsInternals {
-    /// Returns the namespaces that slow work has locked.
+    /// Returns the namespaces that are locked by a slow batch or query.
     fn occupancy(&self) -> &Arc<Occupancy>;
 
-    /// Returns whether a query needs a thread of its own.
+    /// Returns whether a query touches so many rows that it should run on a separate thread.
     fn is_slow_query(&self, shard: &ShardKey, query: &[u8]) -> bool;
 
-    /// Returns the accountant of the node, which the first call creates.
+    /// Returns the node's accountant, which charges slow operations to their principals. The first
+    /// call creates it.
     ///
     /// # Panics
     ///
@@ -534,8 +537,8 @@ pub trait ShardsInternals {
         read: impl FnOnce(&T) -> R,
     ) -> Result<R, ReadError>;
 
-    /// Like [`read_value`](Self::read_value), with the position of the value. The caller must be
-    /// within the read gate.
+    /// Like [`read_value`](Self::read_value), but also returns the log position of the value. The
+    /// caller must have entered the `ReadGate`.
     fn read_positioned<T: Replicated, R>(
         &self,
         shard: &ShardKey,
@@ -551,10 +554,11 @@ pub trait ShardsInternals {
     /// Describes a part of a type whose encoding the nodes cannot rely on.
     fn unstable_encoding(&self) -> Option<String>;
 
-    /// Describes an outbox whose effects are held or stuck.
+    /// Describes an outbox whose effects are stuck, or on hold after a restore.
     fn waiting_effects(&self) -> Option<String>;
 
-    /// Returns whether these are the [guards](crate::Guards) of a database.
+    /// Returns whether these shards hold only the [guards](crate::Guards) of a database: its access
+    /// rules, idempotency keys and version.
     fn guards_database(&self) -> bool;
 
     /// Returns whether `T` is the type that is registered under its name.

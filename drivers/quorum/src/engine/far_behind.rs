@@ -1,7 +1,7 @@
 //! Keeps the current proposals off the link of a validator that is far behind.
 //!
 //! Such a validator cannot use a batch before it has fetched all earlier heights. By then it has
-//! dropped the batch, and fetches that too. So it tells its peers to leave out the batches of round
+//! dropped the batch, and fetches that too. So it asks its peers to leave out the batches of round
 //! 0. It gets those of later rounds, because the peers may then need its vote.
 
 use std::collections::BTreeMap;

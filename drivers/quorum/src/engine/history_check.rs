@@ -12,7 +12,7 @@ pub(super) struct HistoryCheck {
     has_failed: bool,
 }
 
-/// A history hash that differs from the signed one.
+/// This node's history hash at `index` differs from the hash that a quorum has signed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this node's history at index {index} differs from the one that a quorum of validators has \

@@ -36,7 +36,7 @@ pub(crate) enum SwitchError {
         names(validators)
     )]
     NotValidator { node: NodeId, validators: Vec<NodeId> },
-    /// The reason is the one that the status of the node shows.
+    /// This validator is not voting. `reason` is the explanation from the node's status.
     #[error("{reason}")]
     NotVoting { reason: String },
     #[error(

@@ -215,7 +215,7 @@ impl ChangeHandler<'_> {
             return self.out.admin.push((ticket, Ok(())));
         }
         if self.state.requests.len() >= REQUESTS_MAX {
-            // The oldest caller has probably given up. Any approval it gave remains valid.
+            // The oldest caller has probably timed out. Any approval it gave remains valid.
             let AdminRequest { ticket, .. } = self.state.requests.remove(0);
             let reason =
                 "the change is still waiting for approvals, and newer admin requests have \

@@ -64,7 +64,8 @@ pub(crate) enum StartError {
     BatchMissing(Index),
     #[error("the journal has votes at height {height}: {source}")]
     VotesWithoutKey { height: Index, source: KeyError },
-    /// The first steps have stopped the engine, with this text for [`Output::fault`].
+    /// The engine hit a fatal error while it was starting. `fault` is the text that a running
+    /// engine would report in [`Output::fault`].
     #[error("{fault}")]
     Stopped { fault: String },
 }

@@ -1,4 +1,4 @@
-//! The match between this node's signing keys and the key that is registered for it.
+//! Checks that this node has the signing key that the validator set registers for it.
 
 use quorate_certificate::{SigningKey, ValidatorSet};
 use quorate_replicator::NodeId;

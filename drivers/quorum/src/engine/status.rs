@@ -23,7 +23,7 @@ pub(super) struct StatusReport<'a> {
     pub(super) member_changes: &'a MemberChanges,
     pub(super) consensus: &'a Consensus,
     pub(super) fault: Option<&'a str>,
-    /// The proposer, if this node reaches it and a quorum.
+    /// The current proposer, or `None` unless this node can reach both the proposer and a quorum.
     pub(super) leader: Option<NodeId>,
 }
 

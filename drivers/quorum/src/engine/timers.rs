@@ -26,5 +26,6 @@ pub(super) const EARLY: TimerId = TimerId(FIRST + 5);
 /// Fires so that the status of an idle group stops reporting slow rounds.
 pub(super) const STATUS: TimerId = TimerId(FIRST + 6);
 
-/// Fires to start a height that replaces an unreachable proposer.
+/// Fires when the proposer stays unreachable. The validator then starts a height, so that the turn
+/// passes to another proposer.
 pub(super) const VACANCY: TimerId = TimerId(FIRST + 7);

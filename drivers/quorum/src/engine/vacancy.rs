@@ -1,7 +1,8 @@
 //! Replaces an unreachable proposer in an idle group.
 //!
-//! Only a height can replace a proposer, and an idle group decides none. So a validator that
-//! reaches a quorum, but not the proposer, asks for an empty height.
+//! The proposer changes only while the validators are deciding a height, and an idle group decides
+//! none. A validator that reaches a quorum but not the proposer therefore asks the group to decide
+//! an empty batch.
 
 use std::time::Duration;
 
@@ -10,10 +11,13 @@ use quorate_replicator::support::Backoff;
 
 use super::timers;
 
-/// The first wait covers validators that start together. Later ones grow, because the proposer
-/// keeps its turn if only this node cannot reach it.
+/// How long the proposer must stay unreachable before each attempt to replace it.
+///
+/// The first wait gives validators that start together time to connect. Later waits grow, because
+/// the proposer keeps its turn if only this node cannot reach it.
 const WAITS: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 
+/// The timer that runs while this validator reaches a quorum, but not the proposer.
 #[derive(Debug)]
 pub(super) struct Vacancy {
     waits: Backoff,
@@ -27,7 +31,7 @@ impl Default for Vacancy {
 }
 
 impl Vacancy {
-    /// Keeps the timer running for as long as the group lacks its proposer.
+    /// Keeps the timer running while `is_vacant`: this node reaches a quorum, but not the proposer.
     pub(super) fn observe(&mut self, is_vacant: bool, out: &mut Output) {
         if !is_vacant {
             self.waits.reset();

@@ -39,7 +39,7 @@ pub(crate) struct View {
     /// Whether the host has lost its state. This node then starts no height, and asks only for a
     /// snapshot, which may be at its own height.
     pub(super) is_state_lost: bool,
-    /// The peers whose links have no room for further batches.
+    /// The peers whose links have no capacity for further batches.
     pub(super) congested: Vec<NodeId>,
     pub(super) far_behind: FarBehind,
 }

@@ -91,7 +91,7 @@ impl ElectionTimer {
         self.enforce(raft);
     }
 
-    /// Records a vote for this node. It may come after the node has given up that election, and
+    /// Records a vote for this node. It may come after the node has abandoned that election, and
     /// even after it has begun others.
     pub(super) fn on_vote(&mut self, term: u64, raft: &Raft<Store>) {
         let is_late = (term, StateRole::Candidate) != (raft.term, raft.state);

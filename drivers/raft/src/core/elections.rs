@@ -38,7 +38,8 @@ impl Core {
         self.writes.write_commit_lazily(self.committed().min(self.store().last()), out);
     }
 
-    /// Returns whether a follower that is up may not have answered this leader yet.
+    /// Returns whether this node has led for less than an election timeout. A live follower may not
+    /// have answered it yet.
     pub(crate) fn is_new_leader(&self) -> bool {
         self.led_ticks < self.timing().election_ticks
     }

@@ -2,7 +2,9 @@
 
 use quorate_driver_api::{Index, Tag};
 
-/// Why the core cannot start, or must stop. Each message returns this type, so it stays small.
+/// Why the core cannot start, or must stop.
+///
+/// Handling any message returns a `Result` with this error, so large fields are boxed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CoreError {
     #[error(

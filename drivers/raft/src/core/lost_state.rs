@@ -1,5 +1,5 @@
-//! Gets a snapshot for a follower that has lost its state, but not its log, or that has no room for
-//! more log.
+//! Gets a snapshot for a follower that has lost its state but not its log, or that has no free
+//! space for more entries.
 //!
 //! A snapshot empties the log, so it must cover every entry that the follower has acknowledged. The
 //! follower therefore stops its log from growing, and asks for a snapshot up to its last entry. It
@@ -17,15 +17,17 @@ use crate::membership::RaftId;
 /// How long a postponement lasts, unless the host repeats it.
 const POSTPONED_TICKS: u8 = 10;
 
-/// No other voter could send this node a snapshot.
+/// The error when a sole voter needs a snapshot: no other voter exists to send one.
 #[derive(Debug, thiserror::Error)]
 #[error("this node is the only voter")]
 pub(crate) struct SoleVoter;
 
 impl Core {
+    /// Marks this node's state as lost, so that it asks the leader for a snapshot.
+    ///
     /// # Errors
     ///
-    /// Fails unless another voter can lead meanwhile.
+    /// This node is the only voter, so no other node can lead and send the snapshot.
     pub(crate) fn lose_state(&mut self) -> Result<(), SoleVoter> {
         if self.members.is_sole_voter(self.id()) {
             return Err(SoleVoter);
@@ -75,7 +77,8 @@ impl Core {
     /// Asks the leader for the snapshot. Call this at each tick, because the request can be lost.
     pub(super) fn request_snapshot(&mut self) {
         self.postponed_ticks = self.postponed_ticks.saturating_sub(1);
-        // A log without room cannot take the entries of a new term first.
+        // A follower normally waits for an entry of the current term before it asks. With a full
+        // disk it cannot persist that entry, so it also asks while writes are pending.
         let asks = self.awaits_snapshot() || self.is_state_lost && !self.is_durable();
         let Some(leader) = self.leader().filter(|_| asks) else { return };
         let mut request = Message::default();
@@ -124,7 +127,7 @@ impl Core {
         {
             // The appends that the follower has dropped would keep the snapshot from being sent.
             progress.become_probe();
-            // The request may be all that a follower with a full log can send.
+            // Count the request as activity: a follower with a full disk may send nothing else.
             (progress.pending_request_snapshot, progress.recent_active) = (index, true);
             self.raw.raft.send_append(follower);
         }

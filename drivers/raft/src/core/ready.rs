@@ -41,7 +41,8 @@ impl Core {
             self.queue_message(message, self.writes.state_seq(), turn);
         }
         for message in ready.take_persisted_messages() {
-            // A request for a snapshot promises nothing, and must pass a log that has no room.
+            // A snapshot request acknowledges nothing, so it need not wait for earlier writes. It
+            // must not wait either: on a full disk, those writes do not complete.
             let after = match message.request_snapshot {
                 0 => self.writes.required_for(message.get_msg_type()),
                 _ => 0,

@@ -33,8 +33,8 @@ pub(super) struct Writes {
     burst: Option<Burst>,
 }
 
-/// Entries with consecutive writes. They may exceed the room of the log, so those that are durable
-/// must be applied, and trimmed, before the others can follow.
+/// Entries with consecutive writes. They may exceed the capacity of the log, so those that are
+/// durable must be applied, and trimmed, before the others can follow.
 #[derive(Clone, Copy, Debug)]
 struct Burst {
     /// The write of the first entry.

@@ -11,7 +11,7 @@ use quorate_replicator::NodeId;
 
 use crate::membership::{MEMBERS_MAX, NUMBER_MAX};
 
-/// There is room for all members, and as many that join or have left.
+/// Enough for all members, and for as many nodes again that are joining or have left.
 const NODES_MAX: usize = 2 * MEMBERS_MAX;
 
 /// A host name, a colon and a port.

@@ -134,7 +134,8 @@ impl Healer {
     }
 }
 
-/// What keeps an applicant from its role. The leader sends the message to the applicant.
+/// Why a node does not have the role that it asked for yet. The leader sends this message to that
+/// node.
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
     #[error("{old} has the same address, {address}, and is replaced only if it stays silent")]
@@ -239,7 +240,7 @@ impl View<'_> {
     }
 }
 
-/// Returns whether the sender can dial `node`.
+/// Returns whether the node that sent this introduction reached `node` when it last dialled it.
 fn reaches(sender: &Introduction, node: NodeId) -> bool {
     sender.dialled.as_ref().is_some_and(|nodes| nodes.contains(&node))
 }

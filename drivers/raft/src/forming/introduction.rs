@@ -1,4 +1,4 @@
-//! What two holders of the cluster's secret tell each other.
+//! The message with which two holders of the cluster's secret exchange ids, roles and addresses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub struct Introduction {
     pub addresses: AddressBook,
     /// In an answer of the leader, why the receiver does not have its role yet.
     pub note: String,
-    /// The founding that the node belongs to, or is joining.
+    /// The random id from the founding of the cluster that the node belongs to, or is joining.
     pub founding: Option<u64>,
     /// The index of the last change of the first group's members, if the node is among them.
     pub listed_at: Option<u64>,
@@ -104,7 +104,8 @@ impl Introduction {
     /// Returns whether this node may use the introduction `theirs`, which it must not if that comes
     /// from another founding.
     pub fn believes(&self, theirs: &Self) -> bool {
-        // A sender without a founding is from another cluster if its members lack this node.
+        // The sender names no founding id, so judge by its member list. If this node is a member,
+        // and that list lacks it, the sender belongs to another cluster.
         let is_stranger = theirs.founding.is_none()
             && self.listed_at.is_some()
             && !theirs.members.is_empty()

@@ -1,8 +1,8 @@
 //! Decides the id of a node whose data directory is empty.
 //!
-//! It takes the id of a founder only if the permit is valid, its address is that founder's, all
-//! founders answer, and it has heard of no cluster. Otherwise it can only join, under a new id. The
-//! engine then founds the cluster only with all founders.
+//! The node takes a founder's id only if the permit to found a cluster is valid, the node has that
+//! founder's address, all founders answer, and it has heard of no existing cluster. Otherwise it
+//! can only join, under a new id. The engine founds the cluster only together with all founders.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -48,7 +48,8 @@ pub struct Enrolment {
     pub founding: Option<u64>,
 }
 
-/// Why a newcomer cannot begin yet. The message says what it waits for.
+/// Why a node with an empty data directory can neither join nor found a cluster yet. The message
+/// says what the node waits for.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(transparent)]
 pub struct EnrolmentError(Delay);
@@ -61,14 +62,16 @@ enum Delay {
          or name the right one with --join"
     )]
     Split { one: String, other: String },
-    /// Each pair has the numbers of home groups and of added groups.
+    /// Another node has different group settings. Each pair is
+    /// `(shard.groups, shard.added_groups)`.
     #[error(
         "another node has shard.groups = {} and shard.added_groups = {}, and this one {} and {}; \
          give all nodes the same settings",
         .theirs.0, .theirs.1, .own.0, .own.1
     )]
     OtherGroups { theirs: (u32, u32), own: (u32, u32) },
-    /// `failures` has the message of each introduction that has failed.
+    /// The node finds no cluster, and may not found one. `failures` has the error message of each
+    /// failed attempt to introduce itself to another node.
     #[error(
         "this node has no data and finds no cluster to join, and {obstacle}{}",
         .failures.iter().flat_map(|failure| ["; ", failure.as_str()]).collect::<String>()
@@ -106,7 +109,7 @@ pub fn founder_ids(count: usize) -> Vec<NodeId> {
 }
 
 impl Newcomer {
-    /// `own` has no node.
+    /// `own` is this node's introduction, which has no node id yet.
     pub const fn new(own: Introduction, founders: Vec<String>) -> Self {
         Self {
             own,

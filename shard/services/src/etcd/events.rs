@@ -15,7 +15,7 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 /// its keys, instead of scanning the history.
 const SCANNED_REVISIONS_MAX: i64 = 64;
 
-/// The lookup by keys falls back to scanning the history if it meets more keys and events than
+/// The lookup by keys falls back to scanning the history if it hits more keys and events than
 /// this.
 const LOOKUPS_MAX: usize = 2048;
 

@@ -175,8 +175,8 @@ impl Extension for Etcd {
             (LEASES, Ok(id)) => leases::end(context, i64::from_be_bytes(id)).map(drop),
             _ => Ok(()),
         };
-        // Ignore the error. These steps need no room, so only rows from a corrupt checkpoint can
-        // make them fail.
+        // Ignore the error. These steps need no free space, so only rows from a corrupt checkpoint
+        // can make them fail.
         drop(done);
     }
 

@@ -15,8 +15,8 @@ pub(crate) const GRACE_KEY: &[u8] = b"grace";
 
 const GRACE_MS: u64 = 5000;
 
-/// Schedules a compaction if the history takes more than a quarter of `space`, the room that live
-/// data leaves. With `is_urgent`, the compaction starts without a grace.
+/// Schedules a compaction if the history takes more than a quarter of `space`, the bytes that live
+/// data leaves free. With `is_urgent`, the compaction starts without the usual delay.
 pub(crate) fn limit_history(
     context: &mut ShardContext<'_>,
     head: &mut Head,

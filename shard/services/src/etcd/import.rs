@@ -106,7 +106,8 @@ fn finish(context: &mut ShardContext<'_>, revision: i64) -> Result<(), Refusal> 
     let history_bytes = versions.filter(|it| !it.is_live()).map(|it| it.cost()).sum();
     let head = Head { revision, compacted: revision, history_bytes, ..Head::EMPTY };
     context.remove(META, IMPORT_KEY);
-    // Only this write can lack room, so it comes before the jump, which no rollback would undo.
+    // Only this write can fail for lack of space. It must precede the revision jump, which a
+    // rollback would not undo.
     head.store(context)?;
     // Raise the namespace's own revision too, because a restore or a removal derives the next
     // revision floor from it.

@@ -18,8 +18,8 @@ pub(crate) use range::PAIR_BYTES;
 pub use range::{KeyRange, KeyValue, Page, Range, SortBy};
 pub use txn::{Compare, Done, Put, Step, Target, Txn};
 
-/// Executes a [`Txn`], and returns `Option<Vec<Done>>`. `None` means that there was no room for
-/// its puts, and no key has changed.
+/// Executes a [`Txn`], and returns `Option<Vec<Done>>`. `None` means that there was no free space
+/// for its puts, and no key has changed.
 pub const TXN: u16 = 240;
 
 /// Stores `(id: u64, bytes)` for a minute: the first part of a [`Txn`] that exceeds a frame.
@@ -58,11 +58,13 @@ pub const LEASE: u16 = 254;
 /// Query: returns the ids of all leases.
 pub const LEASES: u16 = 255;
 
-/// Query: for `(Range, crc: u32)`, continues the CRC-32 over the pairs of the first page. Returns
-/// the new CRC, and the key at which the next page begins, if there is one.
+/// Query: hashes a range, one page at a time.
+///
+/// The body is `(Range, crc: u32)`, with the CRC-32 of the earlier pages. The result is the CRC
+/// updated with the range's first page, and the key at which the next page begins, if there is one.
 pub const HASH: u16 = 257;
 
-/// The organisation and the name of the key space in which the members announce their URLs.
+/// The organisation and name of the namespace in which the members announce their URLs.
 pub const URLS_NAMESPACE: (&str, &str) = ("quorate", "etcd-urls");
 
 /// The history and the size of a key space.

@@ -8,7 +8,8 @@ use crate::etcd::meter::{Meter, PAGE_ROWS_MAX};
 use crate::etcd::protocol::{KeyRange, KeyValue, PAIR_BYTES, Page, Place, Range, SortBy};
 use crate::etcd::rows::{KEYS, Stored, VERSIONS, Version, encode_place};
 
-/// The most later writes that a count undoes. They are read in order, which takes a millisecond.
+/// The most writes that `count` undoes to get from the present to an earlier revision. Reading this
+/// many in order takes about a millisecond.
 const LATER_VERSIONS_MAX: usize = 4 * PAGE_ROWS_MAX;
 
 /// Returns the newest version of a key, which may be a tombstone.
@@ -60,8 +61,11 @@ pub(crate) fn scan(
     scan_until(view, range, revision, (bytes_max, u64::MAX), meter)
 }
 
-/// Like [`scan`] for a query. If it can, it counts the keys beyond the limit without visiting them,
-/// because a client that reads a list in pages gets that count with each page.
+/// Like [`scan`], but for a query: where possible, it counts the keys beyond the limit without
+/// visiting them.
+///
+/// Every page reports how many keys the rest of the range has. Visiting them all for each page
+/// would make a paged read of a long list slow.
 pub(crate) fn page(view: ShardView<'_>, range: &Range<'_>, revision: i64) -> Page {
     let (meter, plain) = (&mut Meter::page(), Range::new(range.keys));
     let takes_first_keys = (range.created, range.modified) == (plain.created, plain.modified)
@@ -80,10 +84,10 @@ pub(crate) fn page(view: ShardView<'_>, range: &Range<'_>, revision: i64) -> Pag
     page
 }
 
-/// Continues a CRC-32 over `pairs`. Operators compare the result between nodes, so it must not
-/// change.
+/// Updates a CRC-32 with `pairs`. Operators compare the result between nodes, so the hashed bytes
+/// must not change.
 pub(crate) fn continue_crc(crc: u32, pairs: &[KeyValue]) -> u32 {
-    // One long run is hashed several times faster than its short pieces.
+    // Hashing one long buffer is several times faster than hashing many short pieces.
     let mut bytes = Vec::with_capacity(pairs.iter().map(KeyValue::bytes).sum());
     for pair in pairs {
         let numbers =
@@ -97,8 +101,10 @@ pub(crate) fn continue_crc(crc: u32, pairs: &[KeyValue]) -> u32 {
     hasher.finalize()
 }
 
-/// Counts the keys that are live now, and undoes the creations and deletes after `revision`.
-/// Returns `None` if there are so many later writes that a scan is faster.
+/// Counts the keys of a range that were live at `revision`, without returning any pairs.
+///
+/// It counts the keys that are live now, and then undoes the creations and deletes since
+/// `revision`. Returns `None` if there are so many later writes that a scan is faster.
 fn count(view: ShardView<'_>, keys: KeyRange<'_>, revision: i64) -> Option<Page> {
     let is_live = |row: RowView<'_>| Version::decode(row.bytes()).is_live();
     let Count { rows, next, .. } = view.count(KEYS, keys.bounds(), is_live, PAGE_ROWS_MAX);
@@ -106,6 +112,7 @@ fn count(view: ShardView<'_>, keys: KeyRange<'_>, revision: i64) -> Option<Page>
     let mut later = Stored::from(view, Place::first(revision + 1));
     let mut count = rows as i64;
     for stored in later.by_ref().take(rows.min(LATER_VERSIONS_MAX)) {
+        // Version 0 is a delete, and version 1 is a creation.
         match stored.version.count {
             0 if was_counted(stored.key()) => count += 1,
             1 if was_counted(stored.key()) => count -= 1,
@@ -117,7 +124,7 @@ fn count(view: ShardView<'_>, keys: KeyRange<'_>, revision: i64) -> Option<Page>
     Some(Page { count, next, ..Page::default() })
 }
 
-/// Like [`scan`], and also ends before the next key once `matched_max` keys have matched.
+/// Like [`scan`], but also stops once `matched_max` keys have matched.
 fn scan_until(
     view: ShardView<'_>,
     range: &Range<'_>,
@@ -157,7 +164,7 @@ fn scan_until(
         bytes += taken_bytes;
         meter.count_bytes(if sorts_values { taken_bytes } else { key.len() });
     }
-    // Only a corrupt checkpoint can lack one of these rows.
+    // `flatten` skips a missing row, which only a corrupt checkpoint can cause.
     page.pairs.reserve(places.len());
     page.pairs
         .extend(view.get_many(VERSIONS, &places).flatten().map(|row| Stored::new(row).pair()));

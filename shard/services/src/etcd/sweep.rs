@@ -14,8 +14,8 @@ use crate::etcd::rows::{KEYS, META, Stored, VERSIONS, Version, encode_place};
 /// The most versions of one key space that the sweep visits in one batch.
 const VISITS_MAX: usize = 10_000;
 
-/// How long compacted versions stay, unless room is short. Without it, a watcher that keeps up
-/// would lose the events that a compaction overtakes in their own batch.
+/// How long compacted versions stay, unless free space is short. Without this delay, even a watcher
+/// that keeps up would lose the events that are written and compacted in the same batch.
 const LINGER_MS: u64 = 200;
 
 /// Returns the revision of the key space.

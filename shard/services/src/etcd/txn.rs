@@ -44,7 +44,7 @@ pub(crate) fn apply(
         let (mut head, mut plan) = (Head::load(context.view()), Plan::default());
         plan.add(&txn, context.view(), &head, meter)?;
         if plan.growth > 0 && plan.growth + HEAD_COST > context.room() {
-            // A refusal would roll back the start of the sweep, which makes room for a retry.
+            // A refusal would roll back the start of the sweep, which frees space for a retry.
             let space = context.room().saturating_add(head.history_bytes);
             if let Some(left) = space.checked_sub(plan.growth + HEAD_COST) {
                 grace::limit_history(context, &mut head, left, true)?;

@@ -73,7 +73,7 @@ impl<'c, 'a> Writer<'c, 'a> {
         Ok(())
     }
 
-    /// Deletes a key, whose newest version is the live `before`. This needs no room: each put
+    /// Deletes a key, whose newest version is the live `before`. This needs no free space: each put
     /// leads to at most one tombstone, which is smaller than the rows of that put.
     pub(crate) fn delete(&mut self, key: &[u8], before: &Version) -> Result<(), Refusal> {
         let tombstone = before.successor(self.next);

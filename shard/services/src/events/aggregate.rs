@@ -73,9 +73,9 @@ impl<A: Aggregate> Changes<A> {
 
     /// Calls `hook` with the new state and the raised events, if this attempt succeeds.
     ///
-    /// Hooks run in order, before the command returns. A panic in one does not affect the others or
-    /// the result. A crash can skip them; a [subscription](crate::events::Subscription) misses
-    /// nothing.
+    /// Hooks run in order, before the command returns. A panic in one hook does not affect the
+    /// other hooks or the result. A crash can skip the hooks, so use a
+    /// [subscription](crate::events::Subscription) for work that must not miss an event.
     pub fn on_success(&mut self, hook: impl FnOnce(&A, &[A::Event]) + Send + 'static) {
         self.hooks.push(Box::new(hook));
     }

@@ -118,8 +118,8 @@ pub struct Status {
     pub name: String,
     /// The log time at which the status was last set.
     pub since: LogTime,
-    /// The [time of the append](crate::events::Append::at) that set it, in milliseconds since the
-    /// Unix epoch.
+    /// The [time of the append](crate::events::Append::at) that set the status, in milliseconds
+    /// since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
 }
@@ -222,12 +222,13 @@ pub struct ArchiveJob {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ArchiveQueue {
-    /// Their number.
+    /// The number of queued streams.
     pub streams: u64,
-    /// How many of the [first ones](crate::events::limits::JOBS_EXAMINED_MAX) archivers have
-    /// leased.
+    /// How many queued streams are leased to archivers. Only the
+    /// [front of the queue](crate::events::limits::JOBS_EXAMINED_MAX) is counted.
     pub leased: u64,
-    /// Whether one can be leased now. The others are leased, or wait for a consumer group.
+    /// Whether a stream can be leased now. A stream cannot while it is already leased, or waits for
+    /// a consumer group.
     pub is_ready: bool,
 }
 

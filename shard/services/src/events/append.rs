@@ -212,7 +212,8 @@ fn missed(context: &ShardContext<'_>, stream: &str, expected: u64, is_timed: boo
     let mut budget = MISSED_BYTES_MAX;
     let rows = context.range(keys::EVENTS, Bound::Excluded(&from), Bound::Included(&to));
     let events = rows.map(keys::event).map(|mut event| {
-        // The reply is hashed, and that to an append without a time has never had these fields.
+        // An append without a time gets events without times and types. The reply is part of the
+        // history hash, so it must keep the encoding that old logs were hashed with.
         if !is_timed {
             (event.time_ms, event.event_type) = (None, None);
         }

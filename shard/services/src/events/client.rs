@@ -126,7 +126,7 @@ impl EventStore {
     /// Stores a snapshot of the events up to `upto`, for clients that [load](Self::load) the
     /// stream. It replaces a stored snapshot that covers the same or fewer events.
     ///
-    /// A group whose [state is full](quorate_shard::Refusal::StateFull) has no room for the
+    /// A group whose [state is full](quorate_shard::Refusal::StateFull) has no free space for the
     /// snapshot that trimming requires. Raise the limit, save, trim, and lower the limit again.
     ///
     /// # Errors
@@ -381,7 +381,7 @@ impl EventStore {
         Ok(self.kv.call(shard, kind, body, self.within).await?.answer)
     }
 
-    /// Sends a query that travels inside of [`protocol::FULL`].
+    /// Sends a query wrapped in [`protocol::FULL`], so that the reply includes times and types.
     async fn ask<T: DeserializeOwned>(
         &self,
         shard: &ShardKey,

@@ -37,7 +37,8 @@ impl Codec for MessagePack {
     fn decode<T: DeserializeOwned>(data: &[u8]) -> Result<T, CodecError> {
         /// As in `serde_json`.
         const DEPTH_MAX: usize = 128;
-        // This also counts the variants of a recursive enum, each of which may hold a list.
+        // The decoder's depth limit ignores enum variants, so a recursive enum could overflow the
+        // stack. `IgnoredAny` counts them. Its limit is doubled, because a variant may hold a list.
         msgpack::decode_first::<IgnoredAny>(data, 2 * DEPTH_MAX)?;
         Ok(msgpack::decode_first(data, DEPTH_MAX)?)
     }

@@ -81,7 +81,8 @@ struct Receipt {
     group_id: Option<u32>,
 }
 
-/// Tells the receipts of two groups apart. Groups of two namespaces can have the same revision.
+/// Identifies a consumer group in its receipts. The revision is not enough, because groups in two
+/// namespaces can have the same one.
 fn group_id(shard: &ShardKey, group: &str) -> u32 {
     protocol::fnv(&format!("{shard} {group}"))
 }
@@ -342,9 +343,11 @@ impl Consumer {
         Ok(Batch { events, next, more: more || ahead.is_some() })
     }
 
-    /// Stores that the last batch is handled up to `upto`: its [`next`](Batch::next), or the
-    /// [position](crate::events::Event::place) of one of its events. Streams may move to other
-    /// members once the whole batch is committed, or the next one is requested.
+    /// Records that the last batch has been handled up to `upto`.
+    ///
+    /// Pass the batch's [`next`](Batch::next), or the [position](crate::events::Event::place) of
+    /// one of its events. Streams may move to other members once the whole batch is committed, or
+    /// the next batch is requested.
     ///
     /// Returns `false` if the lease had ended, so that another member may have got the same events.
     /// Abandon the batch then.

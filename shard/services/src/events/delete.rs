@@ -24,7 +24,7 @@ pub(crate) fn delete(body: &[u8], context: &mut ShardContext<'_>) -> Result<Remo
     }
     context.remove(keys::STREAMS, stream.as_bytes());
     context.remove(keys::SNAPSHOTS, stream.as_bytes());
-    // The new rows come last, so that they find room in a full state.
+    // Write the new rows after the removals, which free space for them in a full state.
     purge(context, stream)?;
     planted!(DeletionUnreported, latest = crate::events::Place::default());
     if last > 0 {

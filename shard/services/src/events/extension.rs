@@ -103,8 +103,8 @@ impl Extension for Events {
             keys::GROUPS => groups::expire(context, key),
             _ => Ok(()),
         };
-        // None of these rows grows, so even a full state has room. Only a row from a corrupt
-        // checkpoint can fail; it is then still due, and the shard removes it.
+        // None of these rows grows, so the rewrite succeeds even in a full state. Only a row from a
+        // corrupt checkpoint can fail; it is then still due, and the shard removes it.
         drop(rewritten);
     }
 
@@ -117,7 +117,7 @@ impl Extension for Events {
     }
 }
 
-/// Answers a query that may travel inside of [`protocol::FULL`].
+/// Answers one of the queries that a client may send directly, or wrapped in [`protocol::FULL`].
 fn read(kind: u16, body: &[u8], view: ShardView<'_>, answer: &mut Vec<u8>) -> Result<(), Refusal> {
     match kind {
         protocol::BY_PREFIX => envelope::write_body(answer, &queries::by_prefix(body, view)?),

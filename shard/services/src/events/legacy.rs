@@ -1,14 +1,15 @@
-//! The rules of the protocol versions before 6, as functions of the version.
+//! The behaviour of protocol versions before 6. Each function returns whether the rule in its
+//! comment applies to a given version.
 //!
-//! No node proposes such a batch, but old logs and backups hold them. Their replies are hashed, so
-//! these rules must not change.
+//! Nodes no longer propose batches of these versions, but they replay them from old logs and
+//! backups. The replies are part of the history hash, so these rules must not change.
 
-/// A trim does not record its stream.
+/// The record of a trim does not name the stream that was trimmed.
 pub(crate) const fn lacks_named_trims(protocol: u8) -> bool {
     protocol < 3
 }
 
-/// A consumer group cannot record that it knows of a removal.
+/// A consumer group cannot record that its members know of removed events that they missed.
 pub(crate) const fn lacks_loss_records(protocol: u8) -> bool {
     protocol < 4
 }
@@ -18,12 +19,13 @@ pub(crate) const fn limits_group_rows(protocol: u8) -> bool {
     protocol < 6
 }
 
-/// The sync of a consumer group has no number.
+/// A member of a consumer group does not number its `SYNC_GROUP` requests.
 pub(crate) const fn lacks_numbered_syncs(protocol: u8) -> bool {
     protocol < 6
 }
 
-/// A forgotten removal counts for all partitions, instead of its own.
+/// When the oldest record of removed events is evicted, readers of all partitions count as having
+/// missed events, not only readers of the affected stream's partition.
 pub(crate) const fn forgets_removals_everywhere(protocol: u8) -> bool {
     protocol < 6
 }

@@ -20,11 +20,12 @@
 //! of* is a revision at which the writer knew the stream, optional in an append. The operation has
 //! no effect if the stream was deleted and created again after that revision.
 //!
-//! From protocol version 4, a group stores for each partition the revision up to which its members
-//! know of removals. This is a second body of `SYNC_GROUP`, because a released node refuses that,
-//! whereas an unknown kind in its log would stop it.
+//! From protocol version 4, a consumer group stores for each partition the revision up to which its
+//! members know of removed events. The request for this is another body of `SYNC_GROUP`, not a new
+//! kind. An older node refuses an unknown body, whereas an unknown kind in its log would stop it.
 //!
-//! From protocol version 6, a member numbers its syncs. A late or repeated one frees no partition.
+//! From protocol version 6, a member numbers its syncs, so that a late or repeated sync cannot free
+//! a partition.
 //!
 //! | query | body | reply |
 //! |---|---|---|
@@ -94,7 +95,8 @@ pub const LABEL_VALUES: u16 = 234;
 /// Reads the events of all streams in commit order.
 pub const FEED: u16 = 235;
 
-/// Runs another query. Without it, a node of 0.1.5 omits times and types from the reply.
+/// Wraps another query. A node of release 0.1.5 omits event times and types from the reply to a
+/// query that is not wrapped.
 pub const FULL: u16 = 236;
 
 /// Reads selected events in commit order.
@@ -186,11 +188,11 @@ pub enum SyncStep {
         /// Where a new group starts, or `None` for the end of the feed.
         after: Option<Place>,
     },
-    /// The member has no events in flight, so it may give partitions up, and take free ones.
+    /// The member has no events in flight, so it may release partitions, and take free ones.
     Rebalance,
     /// The member is handling events, and keeps its partitions.
     Renew,
-    /// The member gives all its partitions up.
+    /// The member releases all its partitions.
     Leave,
 }
 

@@ -46,7 +46,7 @@ pub(crate) fn trim(body: &[u8], context: &mut ShardContext<'_>) -> Result<Trimme
     let is_covered = |place: &Place| place.number <= upto && *place <= read;
     let (removed, more) = removals::remove_events(context, stream, is_covered);
     if let Some(&latest) = removed.last() {
-        // A full state may have room only for the record without a name.
+        // In a full state, only the record that omits the stream's name may fit.
         let is_recorded = !legacy::lacks_named_trims(context.protocol())
             && removals::record(context, stream, latest).is_ok();
         if !is_recorded {

@@ -74,9 +74,10 @@ impl EventStore {
     /// appended: the new events are folded and `decide` runs again. An empty [`Append`] ends the
     /// update without a write.
     ///
-    /// Each call reads the stream; an [`Executor`](crate::events::Executor) caches the state. If
-    /// the stream may be deleted and created again meanwhile, give the append a [time](Append::at).
-    /// Only such an append tells the new stream from the old one.
+    /// Each call reads the stream; an [`Executor`](crate::events::Executor) caches the state.
+    ///
+    /// If the stream may be deleted and created again during the update, give the append a
+    /// [time](Append::at). Only an append with a time detects that the stream was replaced.
     ///
     /// # Errors
     ///

@@ -25,7 +25,8 @@ pub(crate) struct Claim {
     name: String,
     holder: String,
     options: LockOptions,
-    /// Whether the holder may have had the lock before this claim, which must then not give it up.
+    /// Whether the holder may have had the lock before this claim. If so, a failed claim must not
+    /// release the lock.
     may_be_resumed: bool,
     /// The request in a lease whose outcome is unknown. It is resolved before any other: applied
     /// after the release, it would hold the lock for as long as the lease lives.

@@ -16,7 +16,8 @@ use crate::lock::{Guard, Leader, Lease, LockError, LockOptions, Locks, protocol,
 /// A leader can be deposed while it is stalled, so it must pass its [token](Guard::token) with each
 /// write to another system, as any holder of a lock.
 ///
-/// [`run`](Self::run) keeps a task running on one candidate. The other methods are its steps.
+/// [`run`](Self::run) keeps a task running on one candidate. Use the other methods to campaign,
+/// resign and observe by hand.
 #[derive(Clone, Debug)]
 pub struct Election {
     locks: Locks,
@@ -44,10 +45,13 @@ impl Lease {
 impl Election {
     /// Runs `task` whenever this candidate is the leader, until the task returns.
     ///
-    /// The task gets the [fencing token](Guard::token), which is larger in each run, on whichever
-    /// candidate. When the leadership is [lost](Guard::lost), the task is dropped, and the
-    /// candidate campaigns again, also through outages. When the task returns, the candidate
-    /// resigns, and the next one starts its task. After a crash, that takes the TTL of ten seconds.
+    /// The task gets the [fencing token](Guard::token). Each run gets a larger token than all
+    /// earlier runs, on any candidate.
+    ///
+    /// When the leadership is [lost](Guard::lost), the task is dropped, and the candidate campaigns
+    /// again. It keeps trying through outages. When the task returns, the candidate resigns, and
+    /// the next candidate starts its task. If the leader crashes, the next candidate takes over
+    /// when the TTL of ten seconds expires.
     ///
     /// Inside `tokio::spawn`, write the task as `async move |token| ..`. The compiler cannot prove
     /// that a closure which borrows is `Send`.
@@ -66,7 +70,7 @@ impl Election {
     /// # Errors
     ///
     /// [`ErrorKind::Closed`] once the node, the client or the lease has ended. Any other error is a
-    /// refusal that waiting does not change, such as a missing right.
+    /// refusal that a retry would not fix, such as a missing access right.
     ///
     /// # Panics
     ///
@@ -81,7 +85,8 @@ impl Election {
 
     /// Like [`run`](Self::run), with the value and the options of a [campaign](Self::campaign).
     ///
-    /// `options.holder` is ignored too, because a resumed leader would repeat its token.
+    /// `options.wait` and `options.metadata` are ignored, as in a campaign. `options.holder` is
+    /// also ignored, because a leader that resumed its lock would run with the same token again.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -118,16 +123,18 @@ impl Election {
             let output = tokio::select! {
                 biased;
                 () = guard.lost() => continue,
-                // The block defers the call, which a leader that is already deposed must not make.
+                // The async block delays the call of `task` until this branch is polled. A leader
+                // that is already deposed thus never calls it.
                 output = async { task(guard.token()).await } => output,
             };
-            // If the cluster does not answer, the lock expires.
+            // Ignore the error: if the cluster does not answer, the lock expires by itself.
             let _ = self.resign(guard).await;
             return Ok(output);
         }
     }
 
-    /// Campaigns until this candidate is the leader, or can never be.
+    /// Campaigns until this candidate is the leader. Retries through outages, and returns other
+    /// errors.
     async fn win(&self, value: &str, options: &LockOptions) -> Result<Guard, LockError> {
         let mut backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(2));
         loop {

@@ -75,7 +75,7 @@ impl Guard {
     /// next answered renewal. Renewals are sent five times per TTL, and at least every ten
     /// seconds.
     ///
-    /// After [`Locks::close`](crate::lock::Locks::close), it returns at once.
+    /// After [`Locks::close`](crate::lock::Locks::close), this method returns at once.
     ///
     /// # Cancel safety
     ///
@@ -108,7 +108,9 @@ impl Guard {
 
     /// Releases the lock. Returns true if it was held without interruption until now.
     ///
-    /// A [superseded](crate::lock::LockOptions::holder) guard releases nothing, and returns false.
+    /// If a later acquire with the same holder name has
+    /// [superseded](crate::lock::LockOptions::holder) this guard, the call releases nothing, and
+    /// returns false.
     ///
     /// # Errors
     ///

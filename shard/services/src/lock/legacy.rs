@@ -1,7 +1,8 @@
-//! The rules of the protocol versions before 6, as functions of the version.
+//! The behaviour of protocol versions before 6. Each function returns whether the rule in its
+//! comment applies to a given version.
 //!
-//! No node proposes such a batch, but old logs and backups hold them. Their replies are hashed, so
-//! these rules must not change.
+//! Nodes no longer propose batches of these versions, but they replay them from old logs and
+//! backups. The replies are part of the history hash, so these rules must not change.
 
 /// A new holder or waiter has no [details](crate::lock::row::Details).
 pub(crate) const fn lacks_details(protocol: u8) -> bool {

@@ -31,10 +31,10 @@ pub struct LockOptions {
     /// An acquire with a name that fails or is cancelled before it has joined the queue releases
     /// nothing. The lock may then be held under that name until it is resumed or expires.
     ///
-    /// A new acquire supersedes earlier guards with this name from the same
-    /// [`Locks`](crate::lock::Locks) and its clones: while it waits or has its guard, they release
-    /// nothing. Before you use the name with another `Locks`, wait until the first has
-    /// [settled](crate::lock::Locks::settled).
+    /// A new acquire *supersedes* earlier guards that have this name and come from the same
+    /// [`Locks`](crate::lock::Locks) or its clones. While the new acquire waits or has its guard,
+    /// the earlier guards do not release the lock. Before you use the name with another `Locks`,
+    /// wait until the first `Locks` has [settled](crate::lock::Locks::settled).
     ///
     /// From protocol version 5 on, a release that a stalled node delivers late cannot end a resumed
     /// lock. For that, releasing takes two writes instead of one.

@@ -21,9 +21,9 @@
 //! | [`STATISTICS`] (query) | nothing | [`LockStatistics`] |
 //! | [`LEASES`] (query) | from which id, how many | a page of [`LeaseInfo`]s |
 //!
-//! [`RELEASE`], [`LEAVE`] and [`REVOKE_LEASE`] also end a claim or lease that a client has resumed
-//! since they were sent. [`Locks`](crate::lock::Locks) avoids that with a private operation of kind
-//! 218.
+//! A delayed [`RELEASE`], [`LEAVE`] or [`REVOKE_LEASE`] ends its claim or lease even if a client
+//! has resumed it in the meantime. [`Locks`](crate::lock::Locks) avoids this by using a private
+//! two-step operation, of kind 218.
 //!
 //! [`LockFilter`]: crate::lock::LockFilter
 //! [`LockStatistics`]: crate::lock::LockStatistics

@@ -25,8 +25,8 @@ pub(crate) const LEASES: u8 = 27;
 /// Empty rows, keyed by a lease's id and by the table and key of a holder or waiter in that lease.
 pub(crate) const CLAIMS: u8 = 28;
 
-/// The ids of the intents to [end](crate::lock::protocol::END) a claim or a lease. A row is due
-/// when its client has not confirmed it in time.
+/// The ids of unconfirmed requests (*intents*) to [end](crate::lock::protocol::END) a claim or a
+/// lease. A row is due when its client has not confirmed the intent in time.
 pub(crate) const INTENTS: u8 = 29;
 
 /// The fields of a holder or waiter that release a58d63e cannot read. Without them, a row has the
@@ -184,7 +184,7 @@ pub(crate) enum RowError {
     LengthMismatch,
     #[error("the lock's name is not valid UTF-8")]
     NameNotUtf8,
-    /// The row cannot be decoded, or holds a value that an operation would be refused for.
+    /// The row cannot be decoded, or holds a value that no operation could have written.
     #[error(transparent)]
     Content(#[from] Refusal),
 }

@@ -26,7 +26,7 @@ pub(crate) async fn granted(kv: &Kv, shard: &ShardKey, name: &str, holder: &str)
     loop {
         let is_granted = match kv.ask_waiting(shard, &query, options).await {
             Ok(is_granted) => is_granted,
-            // The node may have too many waiting queries.
+            // The node may have too many waiting queries, so fall back to polling.
             Err(_) => {
                 sleep(POLL_INTERVAL).await;
                 let current = kv.ask(shard, protocol::HOLDER, &name, options).await;

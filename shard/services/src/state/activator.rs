@@ -112,11 +112,14 @@ enum ActivationProgress {
     /// The next step can follow soon.
     Announced,
     Waiting,
-    /// The types work as they are, and their announcement waits for another write.
+    /// The announcement is postponed, because it would upgrade old data to protocol version 6. The
+    /// types are usable without it.
     HeldBack,
 }
 
-/// Returns whether an announcement would upgrade the data of a single node, which may only be read.
+/// Returns whether the group has a single node, and data from before protocol version 6.
+///
+/// An announcement is a write, and would upgrade that data. The operator may only want to read it.
 fn is_old_copy(group: &GroupStatus) -> bool {
     group.members.len() + group.learners.len() == 1 && legacy::awaits_rise(group)
 }
@@ -135,9 +138,12 @@ async fn settle(
         // Two future validators would keep erasing each other's announcements.
         return Ok(ActivationProgress::Waiting);
     }
-    // Waiting needs no barrier, which would keep idle groups awake. The end needs one, because this
-    // node may have announced another program since the state that it has.
-    // A single node may still be replaying its log, and must not take that for an empty state.
+    // Read locally first: while this node only waits, a read barrier would keep an idle group
+    // awake. Before finishing, check again with a linearizable read, because the local state may
+    // lack this node's announcement of another program.
+    //
+    // A single node skips the local read. It may still be replaying its log, and must not mistake
+    // its state for an empty one.
     let levels = [Consistency::Local, Consistency::Linearizable];
     for consistency in levels.into_iter().skip((members.len() == 1).into()) {
         let options = types.read_options().consistency(consistency);
@@ -195,7 +201,8 @@ async fn settle(
     Ok(ActivationProgress::Done)
 }
 
-/// Returns whether the group takes the commands of a type without an activation.
+/// Returns whether the group already accepts this program's commands of a type, with no further
+/// activation.
 const fn is_usable(status: &TypeStatus) -> bool {
     status.is_current || status.is_database && status.program_version == 1
 }

@@ -1,15 +1,17 @@
-//! Sends a refused command again without a field that the node's older program lacks.
+//! Retries a command that a node has refused because its older program lacks one of the fields.
 
 use quorate_replicator::{Attempt, Bytes, ProposeError, SessionError};
 use quorate_shard::access::operation_of;
 use quorate_shard::state::Codec;
 use quorate_shard::state::wire::{Request, is_not_active};
 
-/// Handles a command that a node refused after an earlier attempt had an unknown outcome. Returns
-/// the attempt to resume, if waiting or omitting a field can overcome the refusal. The command
-/// keeps its id.
+/// Handles a command that a node refused after an earlier attempt had an unknown outcome.
 ///
-/// `unwrap` finds the command in an operation, and `wrap` makes the operation of a command.
+/// Returns the attempt to resume, if omitting a field or waiting for the type's activation can
+/// overcome the refusal. The command keeps its frame id, because the earlier attempt may have been
+/// applied.
+///
+/// `unwrap` extracts the command from an encoded operation, and `wrap` does the reverse.
 pub(crate) fn adapt_unresolved(
     error: &SessionError,
     codec: Codec,

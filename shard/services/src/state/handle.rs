@@ -44,7 +44,7 @@ impl<T: Replicated> State<T> {
         &self.untyped.namespace
     }
 
-    /// Returns a handle whose calls give up after `within`. The default is ten seconds.
+    /// Returns a handle whose calls time out after `within`. The default is ten seconds.
     #[must_use]
     pub fn within(&self, within: Duration) -> Self {
         Self {

@@ -19,9 +19,10 @@ use crate::state::retries::retry_read;
 /// iterator holds one page of names at a time, and reads no value.
 pub struct States<T> {
     kv: Kv,
-    /// A namespace of each group that is not listed to its end. `None` before the first page.
+    /// The groups that are not fully listed yet, each as a namespace that routes a query to it.
+    /// `None` before the first page.
     groups: Option<VecDeque<ShardKey>>,
-    /// The end of the last page of the first group.
+    /// The last namespace fetched from the first of `groups`. The next page starts after it.
     after: Option<ShardKey>,
     page: VecDeque<ShardKey>,
     of: PhantomData<fn() -> T>,

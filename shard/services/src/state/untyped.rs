@@ -22,7 +22,7 @@ use crate::state::retries::{Retries, in_time, retry_read};
 /// How long a node holds one request for a change.
 const WAIT: Duration = Duration::from_secs(30);
 
-/// How long a namespace remembers a [key](crate::state::State::with_key).
+/// How long a namespace remembers an [idempotency key](crate::state::State::with_key).
 const KEY_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Makes the operation of an encoded command.
@@ -30,7 +30,8 @@ type Encode<'a> = &'a (dyn Fn(&[u8]) -> Bytes + Sync);
 
 /// What a handle writes.
 enum Operation<'a> {
-    /// A command, from which a node with an older program may ask to omit a field.
+    /// A new command. If a node with an older program lacks one of its fields, the command may be
+    /// encoded again without that field.
     Command(&'a mut Request, Encode<'a>),
     /// A command that has been proposed already.
     Resumed(Option<Codec>),

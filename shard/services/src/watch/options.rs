@@ -18,7 +18,7 @@ pub struct WatchOptions {
     /// How often the watch checks that it is up to date. Defaults to five seconds, and is clamped
     /// between 100 ms and one minute.
     pub progress_interval: Duration,
-    /// How long the start may take. Defaults to ten seconds.
+    /// The timeout for starting the watch. Defaults to ten seconds.
     pub within: Duration,
 }
 

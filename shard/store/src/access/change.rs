@@ -54,7 +54,8 @@ impl Change {
         envelope::encode_op(kind, &(expected, next, removed, added, is_forced))
     }
 
-    /// Encodes an operation that is stale in every group.
+    /// Encodes a change that never takes effect, because it expects a policy that no group can
+    /// have.
     pub(crate) fn encode_probe() -> Bytes {
         let unreachable = Policy::last();
         Self::encode_edit(&unreachable, &unreachable, false)

@@ -1,4 +1,4 @@
-//! The rules that a node enforces while its cluster has none.
+//! The access rules that a node enforces while the replicated policy has no rule.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use crate::envelope::denial::Denial;
 
 /// The rights of clients in a group whose policy has no rule.
 ///
-/// They come from the node's settings, and are not replicated. The node checks them before it
-/// proposes or reads, so they change nothing that the state machine answers.
+/// These rules come from the node's settings, and are not replicated. The node checks them before
+/// it proposes or reads, so they never affect the replies of the state machine.
 #[derive(Clone, Debug)]
 pub struct DefaultRules {
     policy: Arc<Policy>,
@@ -21,8 +21,10 @@ pub struct DefaultRules {
 }
 
 impl DefaultRules {
-    /// Gives `administrators` all rights, and other principals none. `can_grant` says whether a
-    /// plain `access grant` works in this cluster, so that a denial may advise it.
+    /// Gives `administrators` all rights, and other principals none.
+    ///
+    /// `can_grant` says whether a plain `quorate access grant` works in this cluster. If it does, a
+    /// denial suggests that command. Otherwise, a denial suggests changing the nodes' settings.
     ///
     /// # Errors
     ///
@@ -58,7 +60,7 @@ impl DefaultRules {
         principal == ROOT || self.policy.allows_all(principal, Right::Admin)
     }
 
-    /// Runs `check` on the rules. A denial also tells `principal` how to get its rights.
+    /// Runs `check` on the rules. If it denies, adds advice on how `principal` can get the right.
     ///
     /// # Errors
     ///

@@ -7,7 +7,8 @@
 //!
 //! A *principal* is the name of an authenticated client. The [`Policy`] holds the rules and limits
 //! for all principals, and is replicated state. Once it has a rule, it denies whatever no rule
-//! allows. Until then, each node enforces its [`DefaultRules`], or without any allows all.
+//! allows. Until then, each node enforces its [`DefaultRules`]. A node without default rules allows
+//! everything.
 //!
 //! The state machine checks writes. The servers of a node check reads, against
 //! [`Shards::policy`](crate::Shards::policy). `docs/access.md` is the manual.

@@ -66,7 +66,7 @@ impl Policy {
         self.version
     }
 
-    /// Returns whether the policy has a rule. Otherwise it denies nothing.
+    /// Returns whether the policy has at least one rule. A policy without rules denies nothing.
     pub fn is_enforced(&self) -> bool {
         !self.rules.is_empty()
     }

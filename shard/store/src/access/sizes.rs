@@ -17,8 +17,9 @@ use crate::limits::NAMESPACE_BYTES;
 use crate::store::shard::ShardState;
 use crate::{Refusal, ShardContext};
 
-/// Returns what a namespace adds to a total. The group evicts its history to make room for others,
-/// so that does not count. The state may be cold.
+/// Returns the bytes that a namespace counts towards a total size limit. Its change history does
+/// not count, because the group evicts that to free space for other namespaces. The state may be
+/// cold.
 #[inline]
 pub(crate) fn footprint(state: &ShardState) -> u64 {
     if state.exists() { state.bytes - state.changes.bytes() } else { 0 }
@@ -35,7 +36,7 @@ pub(crate) struct SizeLimits {
     room: Option<Room>,
 }
 
-/// The room that the tightest total leaves.
+/// The free space under the tightest total size limit.
 #[derive(Debug)]
 struct Room {
     pattern: Pattern,

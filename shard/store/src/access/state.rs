@@ -19,8 +19,8 @@ use crate::extension::permission::Permission;
 use crate::moves::action::is_move;
 use crate::{Refusal, envelope, legacy};
 
-/// Why a program refuses a policy with keys. This is never replicated.
-/// The policy needs signature checks, which this program lacks.
+/// The policy has signing keys, but this program was built without signature verification. This
+/// error is local to the node, and never replicated.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the access policy has signing keys, but this program cannot verify signatures; build it with \

@@ -26,7 +26,7 @@ pub(super) const REVOKE: u16 = 116;
 /// policy version that it knows. The answer has the current version, and the revocations if the two
 /// versions differ.
 pub const READ_REVOCATIONS: u16 = 117;
-/// Asks for the node's default rules, which the answer has as a policy.
+/// Asks for the node's default rules. The answer encodes them as a policy.
 pub(crate) const READ_DEFAULT_RULES: u16 = 118;
 
 /// Separates a principal's signatures from all others. It must not change.
@@ -34,7 +34,7 @@ const DOMAIN: &[u8; 16] = b"quorate.access.1";
 
 /// An operation together with the principal that proposed it, as the log stores it.
 ///
-/// Wrappers of the state machine meet this form, as do tools that read the log or a proof.
+/// Wrappers of the state machine see this form, as do tools that read the log or a proof.
 /// Subscribers and rules get the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

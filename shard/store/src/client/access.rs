@@ -85,8 +85,8 @@ impl Access {
         Ok(self.read_all(within).await?.into_iter().map(|copy| copy.policy).collect())
     }
 
-    /// Returns the rules that the node enforces while the policy has none. If these are empty too,
-    /// every principal has all rights.
+    /// Returns the rules that the node enforces while the policy has no rule. If there are no
+    /// default rules either, every principal has all rights.
     ///
     /// # Errors
     ///
@@ -156,13 +156,14 @@ impl Access {
         }
     }
 
-    /// Makes all of `edit` take effect at once in each group, and returns the new policy.
+    /// Applies `edit` to the policy, atomically in each group, and returns the new policy.
     ///
-    /// The first change of the rules begins with the [default rules](Self::default_rules), and so
-    /// stores them too.
+    /// If the policy has no rule yet, a change of the rules starts from the
+    /// [default rules](Self::default_rules). The new policy therefore includes them.
     ///
-    /// `edit` may run several times. If the client's [idempotency key](Kv::idempotent) has made a
-    /// change before, this only completes that one.
+    /// `edit` may run several times. If an earlier call has made a change with the same
+    /// [idempotency key](Kv::idempotent), this call only finishes copying that change to all
+    /// groups.
     ///
     /// # Errors
     ///
@@ -193,8 +194,9 @@ impl Access {
             let mut next = match edited(current, &defaults, &edit) {
                 Ok(next) => next,
                 Err(error) => {
-                    // An edit such as a revocation fails when it is repeated. The probe changes
-                    // nothing, so only the stored reply of an earlier attempt is `true`.
+                    // A change such as a revocation fails when it is repeated, so check whether an
+                    // earlier attempt with this idempotency key succeeded. The probe never takes
+                    // effect, so a reply of `true` can only be that attempt's stored reply.
                     let (shard, probe) = (&copies[0].shard, Change::encode_probe());
                     if key.is_some() && self.propose(&self.kv, shard, probe, within).await? {
                         return self.sync(within).await;
@@ -202,7 +204,8 @@ impl Access {
                     return Err(error.into());
                 }
             };
-            // A key must be stored even so, or a late repeat could undo a later change.
+            // With an idempotency key, propose even a change without effect, so that the key is
+            // stored. Otherwise a late repeat could undo a later change.
             if next == *current && key.is_none() {
                 return Ok(next);
             }
@@ -336,10 +339,11 @@ impl Access {
     }
 }
 
-/// Returns `current` after `edit`, with the rules of `defaults` if the edit concerns rules.
+/// Applies `edit` to a copy of `current`. If `edit` changes rules, it starts from the rules of
+/// `defaults`, which the result then includes.
 ///
-/// Other edits store no rule, because stored rules make local reads need a quorum, and make writes
-/// under driver `quorum` need keys.
+/// Any other change, such as a new limit, does not store the default rules. Stored rules have a
+/// cost: local reads then need a quorum, and writes under driver `quorum` need signing keys.
 fn edited(
     current: &Policy,
     defaults: &Policy,

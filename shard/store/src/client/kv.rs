@@ -159,8 +159,8 @@ impl Kv {
     /// Like [`ask`](Self::ask), but the node holds the query while the extension has
     /// [nothing new to report](crate::Extension::awaited).
     ///
-    /// The answer may report nothing new at any time, so call this in a loop. `options` applies
-    /// before the wait. A remote node waits for at most a minute.
+    /// The node may answer at any time that nothing is new, so call this in a loop. `options`
+    /// applies to the read before the wait. A remote node waits for at most a minute.
     ///
     /// # Errors
     ///

@@ -149,7 +149,7 @@ impl Moves {
     ) -> Result<BTreeSet<ShardKey>, MoveError> {
         let (options, mut found) = (ReadOptions::local().within(within), BTreeSet::new());
         let Some(first) = locations.first() else { return Ok(found) };
-        // Most clusters have no types.
+        // Most clusters have no replicated types, which saves a query per namespace.
         if self.kv.types(&first.shard, options).await?.is_empty() {
             return Ok(found);
         }
@@ -170,7 +170,7 @@ impl Moves {
         let (mover, status) = (self.mover(&any, within), self.kv.session().backend().status());
         let groups: Vec<_> = status.active_groups().map(|group| group.group).collect();
         let mut roles: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        // With one group nothing has moved.
+        // Skip the queries if there is only one group, since no namespace can have moved.
         for group in groups.into_iter().filter(|_| status.groups.len() > 1) {
             let mut after = None;
             loop {

@@ -84,7 +84,8 @@ impl Denial {
         FrozenText::parse(&self.message) == Some(FrozenText::Lockout)
     }
 
-    /// Returns whether the message names the way out, so that a server need not add one.
+    /// Returns whether the message already says how to get access, so that a server need not add
+    /// advice.
     pub fn has_advice(&self) -> bool {
         frozen_text::has_advice(&self.message)
     }

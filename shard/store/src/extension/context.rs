@@ -156,7 +156,7 @@ impl<'a> ShardContext<'a> {
         })
     }
 
-    /// Like [`put`](Self::put), but succeeds without [room](Self::room).
+    /// Like [`put`](Self::put), but succeeds even without [free space](Self::room).
     ///
     /// Use it for rows that lead to the removal of data, such as tombstones. The extension must
     /// bound their size by that of its other rows.

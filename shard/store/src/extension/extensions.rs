@@ -96,7 +96,8 @@ impl Extensions {
         tables.any(|own| own.number == table && own.is_disposable)
     }
 
-    /// Returns the names of the extensions that have more than bookkeeping in a namespace.
+    /// Returns the names of the extensions that have data in a namespace. Disposable tables hold
+    /// only bookkeeping, and do not count.
     pub(crate) fn with_rows(&self, view: crate::ShardView<'_>) -> Vec<&'static str> {
         let has_rows = |it: &&dyn Extension| {
             it.tables().iter().any(|table| !table.is_disposable && !view.is_empty(table.number))

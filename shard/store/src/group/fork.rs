@@ -24,11 +24,12 @@ const MARGIN: u64 = 1 << 38;
 const COARSE_START_MICROS: u64 = 1_767_225_600_000_000;
 const COARSE_TICK_MICROS: u64 = 20;
 
-/// The highest revision floor that the coarse clock gives, reached in the year 2083. It leaves room
-/// for further revisions below 10^14.
+/// The highest revision floor that the coarse clock gives, reached in the year 2083. It leaves
+/// headroom for further revisions below 10^14.
 const COARSE_MAX: u64 = 90_000_000_000_000;
 
-/// The revisions of a group are beyond the range of the coarse clock.
+/// The group's revisions are already too high for the coarse clock, which `--short-revisions`
+/// selects.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the data has reached revision {highest}, and revisions must never fall; omit --short-revisions"

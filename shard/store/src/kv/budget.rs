@@ -3,7 +3,7 @@
 use super::page::{Entry, PageToken};
 use crate::limits::PAGE_BYTES_MAX;
 
-/// The remaining capacity of a page.
+/// How many more keys and bytes fit in the page that a scan is filling.
 #[derive(Debug)]
 pub(crate) struct Budget {
     keys: usize,

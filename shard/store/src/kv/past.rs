@@ -11,8 +11,10 @@ use super::page::{Entry, Page, Scan};
 use crate::ShardView;
 use crate::rows::row::{Row, RowView};
 
-/// Returns, for each key that has changed since `revision` and is `wanted`, its row at that time.
-/// Returns `None` if the namespace has not reached the revision, or the changes are gone.
+/// Returns the rows, as of `revision`, of the `wanted` keys that have changed since then. The row
+/// is `None` for a key that did not exist.
+///
+/// Returns `None` if the namespace has not reached `revision`, or no longer retains the changes.
 pub(crate) fn undone<'a>(
     view: ShardView<'a>,
     revision: u64,
@@ -29,7 +31,7 @@ pub(crate) fn undone<'a>(
     (revision <= view.revision()).then_some(rows)
 }
 
-/// Returns the page of `scan` at `revision`, or `None` as [`undone`] does.
+/// Returns the page of `scan` as of `revision`, or `None` if [`undone`] cannot go back to it.
 pub(crate) fn page(view: ShardView<'_>, scan: &Scan, revision: u64) -> Option<Page> {
     let bounds @ (from, to) = scan.bounds(scan.token().map(|token| &token.as_bytes()[..]));
     let undone = undone(view, revision, |key| RangeBounds::<[u8]>::contains(&bounds, key))?;

@@ -139,10 +139,11 @@ pub(crate) fn write_prefix_deleted(answer: &mut Vec<u8>, revision: u64, removed:
     envelope::write_body(answer, &(revision, removed, more));
 }
 
-/// Returns whether the body of a reply reports a failed condition, after which no step has run.
+/// Returns whether the body of a reply reports that a condition failed and no step ran.
 #[inline]
 pub(crate) fn is_failed_compare(body: &[u8]) -> bool {
-    /// MessagePack for `false` and an empty list. Most transactions thus need no decoding.
+    /// The end of the reply to a failed transaction without steps: MessagePack for `false` and an
+    /// empty list of results. Checking this suffix first avoids decoding most replies.
     const FAILED_WITHOUT_STEPS: [u8; 2] = [0xc2, 0x90];
     match body {
         [tag::COMPARE_FAILED, ..] => true,

@@ -31,8 +31,8 @@ use crate::{Refusal, Shards, envelope};
 /// too large or could not be encoded, or that the database has failed.
 type Run<'a> = &'a mut dyn FnMut(&BatchFrame, &[u8], &Context) -> Vec<u8>;
 
-/// Returns whether an operation is the write without effect with which clients up to 0.1.5 raise
-/// the version of an idle group. Old logs hold it.
+/// Returns whether an operation is the no-op write that clients up to release 0.1.5 send to raise
+/// the protocol version of an idle group. Old logs contain it.
 fn is_probe(operation: &[u8]) -> bool {
     operation == Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode()
 }

@@ -1,4 +1,4 @@
-//! Tells from its reply whether the store has applied an operation.
+//! Determines from a reply whether the store has applied an operation.
 
 use quorate_replicator::{ErrorKind, Frame, Reply};
 
@@ -9,20 +9,23 @@ use crate::kv::{kind, reply};
 
 /// What the built-in store has done with the operation of an accepted frame.
 ///
-/// The proposer derives its decision from this, and the machine its
-/// [void marks](quorate_replicator::Outcomes::void). The two therefore agree.
+/// Both sides classify replies with this type, so they agree. The proposing side uses it to report
+/// an operation that was not applied. The state machine uses it to mark frames as
+/// [void](quorate_replicator::Outcomes::void), which hides them from subscribers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The operation has run. This includes a delete of a missing key, and a type's own error.
+    /// The operation has run. This includes a delete of a missing key, and a command of a
+    /// replicated type that returned an application error.
     Applied,
     /// The operation has run earlier, under the same idempotency key.
     Repeated,
     /// The store has refused the operation.
     Refused(Refusal),
-    /// The condition of a put or delete did not hold, or that of a transaction without `otherwise`.
+    /// A condition did not hold, so nothing was written. This covers a put, a delete, and a
+    /// transaction without `otherwise` steps.
     CompareFailed,
-    /// The store may have refused the operation, and its reply is no longer retained.
+    /// The reply is no longer retained, so it is unknown whether the store refused the operation.
     Unknown,
 }
 
@@ -32,7 +35,8 @@ impl Outcome {
         match (reply, operation_of(&frame.payload)) {
             (Reply::Known(answer), _) => Self::of_answer(&frame.payload, answer),
             (Reply::Forgotten, [] | [VERSION, ..]) => Self::Unknown,
-            // Only a machine that wraps the store admits other payloads, and answers them itself.
+            // The payload is not a store operation. It can only belong to a state machine that
+            // wraps the store, so the store cannot have refused it.
             (Reply::Forgotten, _) => Self::Applied,
         }
     }
@@ -52,7 +56,8 @@ impl Outcome {
         }
     }
 
-    /// Returns the result of [`Backend::refusal`](quorate_replicator::Backend::refusal).
+    /// Returns why the operation was not applied, in the form of
+    /// [`Backend::refusal`](quorate_replicator::Backend::refusal), or `None` if it was applied.
     pub fn refusal(self) -> Option<(ErrorKind, String)> {
         match self {
             Self::Applied | Self::Repeated => None,

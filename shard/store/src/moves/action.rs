@@ -13,7 +13,7 @@ use crate::store::routing::placement::Role;
 /// The operation kind of all actions, and the code of their refusals.
 pub(crate) const KIND: u16 = 130;
 
-/// The most bytes of keys and values in a page, which leaves a batch room for other frames.
+/// The most bytes of keys and values in a page. This leaves space for other frames in its batch.
 pub(crate) const PAGE_BYTES_MAX: u32 = 256 << 10;
 
 /// The most pieces in a page, which bounds the time that applying it takes.
@@ -63,7 +63,7 @@ pub(crate) enum Action {
     Unfence {
         epoch: u64,
     },
-    /// Source: gives up its state. The target must have taken over.
+    /// Source: discards its state, whose rows `Clear` removes. The target must have taken over.
     Release {
         epoch: u64,
     },

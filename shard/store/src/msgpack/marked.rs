@@ -65,7 +65,7 @@ enum Nesting {
 
 type Visited<'de, V> = Result<<V as Visitor<'de>>::Value, Error>;
 
-/// Defines methods of a `Deserializer` that differ only in what they ask the reader for.
+/// Defines `Deserializer` methods that all call `visit` with the same `Wanted` variant.
 macro_rules! wanting {
     ($wanted:ident: $($method:ident $(($($unused:ty),+))?)+) => {
         $(fn $method<V: Visitor<'de>>(self, $($(_: $unused,)+)? visitor: V) -> Visited<'de, V> {

@@ -1,12 +1,16 @@
-//! What a branch remembers of the numbers of rows below it.
+//! A branch's cache of how many rows each of its subtrees has counted.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// Marks a child that has not been counted since the last write to it.
 const UNKNOWN: usize = usize::MAX;
 
-/// The count of each child of a branch. Readers share the tree, and all store the same numbers.
+/// The cached row count of each child of a branch, allocated on first use.
+///
+/// Concurrent readers fill the cache through `&self`. They all compute the same numbers, so relaxed
+/// atomics suffice.
 #[derive(Debug, Default)]
 pub(super) struct ChildCounts(OnceLock<Box<[AtomicUsize]>>);
 
@@ -15,7 +19,8 @@ impl ChildCounts {
         Some(self.0.get()?[child].load(Relaxed)).filter(|count| *count != UNKNOWN)
     }
 
-    /// Remembers the count of `child`, which is one of `children`.
+    /// Caches the count of the child at index `child`. `children` is the branch's number of
+    /// children.
     pub(super) fn set(&self, child: usize, count: usize, children: usize) {
         let unknown = || (0..children).map(|_| AtomicUsize::new(UNKNOWN)).collect();
         self.0.get_or_init(unknown)[child].store(count, Relaxed);

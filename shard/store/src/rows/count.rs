@@ -1,7 +1,7 @@
 //! Counts the rows of a range without visiting most of them.
 //!
-//! A branch remembers the counts of its children until a write passes through them. A table that is
-//! never counted stores nothing.
+//! Each branch of the tree caches the row counts of its children. A write invalidates the counts on
+//! its path. A table that is never counted allocates no cache.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -40,7 +40,8 @@ impl Rows {
 }
 
 impl Counter {
-    /// Adds the rows of `node` within the bounds. Breaks with the first key that it cannot visit.
+    /// Counts the rows of `node` within the bounds. If the budget of visits runs out, breaks with
+    /// the first key that was not counted.
     fn add<'a>(
         &mut self,
         node: &'a Node,

@@ -75,7 +75,8 @@ impl Row {
         self.0.len() - KEY_LENGTH_BYTES
     }
 
-    /// Loads both ends of the row into the CPU's cache. The first shares a line with its counter.
+    /// Loads the first and last byte of the row into the CPU's cache. The first byte usually shares
+    /// a cache line with the `Arc`'s reference count.
     #[inline]
     pub(crate) fn prefetch(&self) {
         std::hint::black_box((self.0.first().copied(), self.0.last().copied()));

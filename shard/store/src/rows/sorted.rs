@@ -127,7 +127,7 @@ impl<T: Keyed> Sorted<T> {
         let (hints, items) = (self.hints.split_off(index), self.items.split_off(index));
         let mut right = Self { prefix: self.prefix.clone(), hints, items };
         for half in [self, &mut right] {
-            // A longer prefix may tell more keys apart, but new hints require reading all keys.
+            // A longer prefix may distinguish more keys, but new hints require reading all keys.
             if half.hints.windows(2).any(|pair| pair[0] == pair[1]) {
                 *half = Self::new(half.take());
             }

@@ -1,7 +1,7 @@
 //! The queries with which an administrator reads a group's size and its moved namespaces.
 //!
-//! Operations of the same kinds have the same answers. Clients use them with nodes of 0.1.5, which
-//! lack the queries.
+//! Each query has the kind number of an operation that returns the same answer. Clients fall back
+//! to that operation with nodes of release 0.1.5, which lack the queries.
 
 use bytes::Bytes;
 use quorate_replicator::ShardKey;
@@ -12,10 +12,11 @@ use crate::moves::action;
 use crate::moves::apply::LISTING_MAX;
 use crate::{Refusal, envelope};
 
-/// The body is nil, and the answer is `(bytes, bytes_max)`.
+/// Reads the group's size and size limit. The body is nil, and the answer is `(bytes, bytes_max)`.
 pub(crate) const SIZE: u16 = state_limit::KIND;
 
-/// The body is `(after,)`, and the answer is a [`Listing`](action::Listing).
+/// Lists the group's moved namespaces. The body is `(after,)`, and the answer is a
+/// [`Listing`](action::Listing).
 pub(crate) const PLACEMENTS: u16 = action::KIND;
 
 /// For servers: returns whether a query needs the right `admin` on all namespaces.

@@ -1,4 +1,4 @@
-//! Keeps a command out of the log if the members would not all read it alike.
+//! Keeps a command out of the log unless all members would decode it the same way.
 //!
 //! Only the node that receives a command runs these checks. Their results are not replicated, so
 //! they may differ between versions of the program.
@@ -33,7 +33,7 @@ pub(crate) enum AdmissionError {
     Unannounced { name: &'static str, part: UnknownPart },
 }
 
-/// A part of a command that members with the active version of the type may not know.
+/// A part of a command that a member may not understand if it still runs the type's active version.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnknownPart {
     #[error("the additions of version {0}")]
@@ -85,7 +85,8 @@ pub(crate) fn check_command(
         .map_err(|part| AdmissionError::Unannounced { name: own.name, part })
 }
 
-/// Checks that members with the active version of the type can read the command.
+/// Checks that a member which runs the type's active version can decode the command. This node's
+/// program may be newer than that version.
 fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), UnknownPart> {
     let (catalog, unknown) = (types.catalog(), Schema::default());
     let version = catalog.version(own.name);

@@ -172,7 +172,7 @@ impl<'a> TypeOperation<'a> {
         applied.map(|was_called| was_called && runs)
     }
 
-    /// Calls `command` and answers with its reply, unless the operation is a repeat or has no room.
+    /// Calls `command` and answers with its reply, unless the operation is a repeat or lacks space.
     /// Returns whether it was called. `value` has the type's name and the command's context, and is
     /// `None` for a database.
     pub(crate) fn run(
@@ -203,8 +203,8 @@ impl<'a> TypeOperation<'a> {
         let Self { core, types, shard, state, now, outcomes, .. } = self;
         transact(core, shard, state, TABLES, *now, outcomes, |context| {
             run_once(once, context, answer, |context, answer| run(types, context, answer))?;
-            // Store the effects last. They could otherwise use up the room that `check_room` has
-            // found for the other rows.
+            // Store the effects last. They could otherwise use up the free space that `check_room`
+            // has found for the other rows.
             value
                 .into_iter()
                 .for_each(|(name, step)| outbox::store(name, step, &types.group, context));

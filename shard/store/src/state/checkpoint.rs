@@ -30,7 +30,8 @@ pub(crate) struct TypesState {
     pub(crate) recent: RecentSteps,
     /// The protocol version of the restored checkpoint, or 0.
     pub(crate) restored_under: u8,
-    /// How this program differs from that checkpoint.
+    /// For each type, how this program's definition differs from the values in the restored
+    /// checkpoint.
     pub(crate) edits: Vec<Edit>,
     pub(crate) unstored: Unstored,
     /// The encoding of the marked values in checkpoints.

@@ -35,10 +35,10 @@ pub struct Codecs {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
-    /// The source does not hold the type.
+    /// The input cannot be deserialized as the Rust type.
     #[error(transparent)]
     Source(#[from] erased_serde::Error),
-    /// The value from the source cannot be encoded.
+    /// The deserialized value cannot be encoded.
     #[error("it {0}")]
     Encode(#[from] EncodeError),
 }

@@ -1,4 +1,4 @@
-//! Tells the host what the types of this program would lose of stored values.
+//! Reports to the host which stored fields a new build of the program would lose.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +8,18 @@ use super::catalog::Catalog;
 use super::losses::{Content, Losses};
 use super::registry::Type;
 
-/// Returns the edit of a type in a checkpoint with this catalog, if the type is active there.
+/// Compares the type `own` with its values in a checkpoint. Returns `None` if the checkpoint's
+/// `catalog` has no active version of the type.
 pub(super) fn of_checkpoint(own: &Type, catalog: &Catalog, losses: Losses) -> Option<Edit> {
     let (version, shape) = (catalog.active.get(own.name)?.version, catalog.shape(own.name));
     let is_active = shape.is_some_and(|it| it.hash == own.shape.hash);
     Some(judge(own, (version, shape.and_then(|it| it.default.as_deref())), is_active, losses))
 }
 
-/// Sorts the `losses` of values that were stored under a `version` with this `default`. `is_active`
-/// is whether their group has activated the shape of this program.
+/// Classifies the `losses` of a type: harmless, declared in `REMOVED`, or lost by accident.
+///
+/// `version` and `default` are the type's version and default value when the values were stored.
+/// `is_active` is whether the group has already activated this program's shape of the type.
 pub(super) fn judge(
     own: &Type,
     (version, default): (u32, Option<&[u8]>),
@@ -35,8 +38,9 @@ pub(super) fn judge(
         of_default.add(own, (default, &Default::default()), &*value);
     }
     for (path, loss) in losses.lost {
-        // A zero is content if the default is something else. It is also content if the program
-        // adds a field, which may be the same one under a new name and with another default.
+        // Dropping an empty or zero field normally loses nothing. A zero does carry information if
+        // the field's default is not zero. It also does if the program adds a field, which may be
+        // this field under a new name and with another default.
         let has_other_default =
             of_default.lost.get(&path).is_some_and(|it| it.content != Content::Zero);
         let is_blank = match loss.content {
@@ -47,7 +51,8 @@ pub(super) fn judge(
         let paths: &mut BTreeSet<_> = match loss.is_declared {
             _ if is_blank => continue,
             Some(true) => &mut edit.unwritten,
-            // Only a program that was never activated can have written this field.
+            // The active shape lacks this field, so only a program that was never activated can
+            // have written it.
             Some(false) if is_active => continue,
             _ if own.has_removed(&path, version) => &mut edit.removed,
             _ => &mut edit.lost,

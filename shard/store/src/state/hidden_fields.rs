@@ -1,7 +1,8 @@
-//! Keeps a program from applying a command of which it would ignore a field that serde hides.
+//! Stops a program from applying a command if it would silently ignore a *hidden* field.
 //!
-//! A schema does not show such a field. Unless the programs differ in their version, the node that
-//! receives the command therefore cannot tell that other members lack the field.
+//! A field is hidden if serde does not reveal it to the schema, as within `#[serde(flatten)]`.
+//! Unless the programs differ in their version, the node that receives the command therefore cannot
+//! detect that other members lack the field.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use super::fields::{Fields, TRIALS_MAX, is_blank};
 use super::registry::Type;
 use crate::msgpack::{Form, Outline};
 
-/// A field of a command that serde hides, and that this program would ignore.
+/// A command has a field that this program would ignore, and that the schema does not show.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "raise `VERSION` when a field changes that serde hides in the commands of type `{name}`: \

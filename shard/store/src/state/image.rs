@@ -233,8 +233,10 @@ impl fmt::Debug for Image {
     }
 }
 
-/// Returns the encoding of a stored value, and its bytes for [`decode_joined`]. `marked` is the
-/// encoding of the checkpoint's marked values.
+/// Returns the encoding of a stored value, and the bytes to pass to [`decode_joined`].
+///
+/// `marked` is the variant of the marked encoding that this checkpoint uses. A value's own bytes
+/// show only whether it is plain or marked.
 pub(super) fn whole(pairs: &Pairs, marked: Encoding) -> Result<(Encoding, Vec<u8>), DecodeError> {
     let fields = fields_of(pairs);
     Ok(match Encoding::of(&fields) {

@@ -16,7 +16,8 @@ pub enum ImageError {
     /// The type cannot decode the stored value.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// The type decodes an older encoding to another value. Such an encoding reveals no path.
+    /// A value in an older encoding decodes to a different value. That encoding does not show which
+    /// field differs.
     #[error("decoding changes it, so its `Serialize` and `Deserialize` do not match")]
     Changes,
     /// An entry of a [`Map`](super::Map) has changed after a checkpoint froze the map.
@@ -25,7 +26,7 @@ pub enum ImageError {
          changed in the last checkpoint; keep plain data in a `Map`"
     )]
     SharedEntry {
-        /// The entry.
+        /// The path of the entry.
         path: String,
     },
     /// The application's code has panicked.

@@ -1,9 +1,9 @@
-//! The errors of a program that lacks a type of its group, or a part of that type.
+//! The errors when this program lacks a type that its group uses, or a part of that type.
 
 use super::encoding::error::DecodeError;
 use crate::envelope::refusal::Refusal;
 
-/// Ends the message about a value of another program that this one cannot decode.
+/// The advice at the end of the error when this program cannot decode a stored value.
 pub(super) const ADD_DEFAULTS: &str = "if another version of the program has stored it, give new \
     fields a `#[serde(default)]`, and keep the names and types of the others";
 
@@ -48,7 +48,7 @@ pub(crate) enum Part {
 pub(crate) enum Advice {
     #[error("run the newest version of the program")]
     Upgrade,
-    /// `lines` is the Rust code that declares the removal.
+    /// Keep the field, or declare its removal. `lines` is the Rust code of that declaration.
     #[error("{keep}; to drop it, declare that in `impl Replicated`: `{lines}`")]
     DeclareRemoval { keep: KeepName, lines: String },
     #[error("keep `Command` an ordinary enum")]
@@ -61,7 +61,8 @@ pub(crate) enum Advice {
     Keep(KeepName),
 }
 
-/// The advice to keep a part, or its name with this attribute of serde.
+/// The advice to keep a field or variant. If it was renamed, serde's `attribute` (`alias` or
+/// `rename`) can keep its old name.
 #[derive(Debug, thiserror::Error)]
 #[error("keep it, or its name as `#[serde({attribute} = \"…\")]`")]
 pub(crate) struct KeepName {

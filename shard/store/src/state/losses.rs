@@ -1,9 +1,12 @@
-//! Finds the stored fields that this program loses.
+//! Finds the stored fields that this program would drop, for example after a field was renamed.
 //!
-//! It walks through a stored value beside what this program writes for it. A stored entry that has
-//! no match there is a *suspect*. Trials then change the entry: if the program decodes the same
-//! value regardless, the entry is lost. The schema only names the paths, so the search also sees
-//! through `flatten` and all enums.
+//! The search decodes a stored value, encodes it again, and compares the two encodings. A stored
+//! entry that has no match in the new encoding is a *suspect*. A *trial* then alters the suspect's
+//! bytes and decodes the value again. If the result is the same, the program ignores the entry, so
+//! the entry is lost.
+//!
+//! The schema is used only to name the paths. The search therefore also works inside `flatten` and
+//! all kinds of enums.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,30 +20,36 @@ use super::stored_map::{Pairs, values_of};
 use super::value::Value;
 use crate::msgpack::Head;
 
-/// A trial decodes the whole value. A type with more suspects than this loses the others.
+/// The most suspects that are tested per type, because each trial decodes the whole value. Further
+/// suspects count as lost.
 const SUSPECTS_MAX: usize = 1024;
 
 /// How the stored values of one type differ from what this program writes, by
 /// [path](quorate_replicator::application::Edit).
 #[derive(Debug, Default)]
 pub(super) struct Losses {
+    /// The stored entries that this program drops.
     pub(super) lost: BTreeMap<String, Loss>,
-    /// How much more often the program writes a field of a struct than the values have it.
+    /// For each struct field, how often this program writes it, minus how often the stored values
+    /// have it. A positive number means that the program fills in the field.
     pub(super) surplus: BTreeMap<String, isize>,
-    /// Whether it writes any entry that the values lack.
+    /// Whether this program writes any entry that the stored values lack.
     pub(super) adds: bool,
-    /// The suspects that the program reads. With content, that is known only for this content.
+    /// The suspects that a trial has shown the program to read. `None` holds for any content of the
+    /// entry, and `Some(bytes)` only for an entry with these bytes.
     kept: BTreeMap<String, Option<Vec<u8>>>,
+    /// The number of non-empty suspects so far, which `SUSPECTS_MAX` limits.
     suspects: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Loss {
     pub(super) content: Content,
-    /// Whether the struct of this program has the field, unless serde hides that.
+    /// Whether this program's struct declares the field, or `None` if serde does not reveal that.
     pub(super) is_declared: Option<bool>,
 }
 
+/// How much information a stored entry holds, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Content {
     /// `None`, or an empty text, list or map.
@@ -51,8 +60,10 @@ pub(super) enum Content {
 }
 
 impl Losses {
-    /// Adds the losses of a `value` that was decoded from the bytes `stored`, and from the `pairs`
-    /// of its maps if it has the plain encoding.
+    /// Records what this program loses of one stored value.
+    ///
+    /// `stored` has the value's bytes, and the entries of its maps, which the plain encoding stores
+    /// separately. `value` is the result of decoding `stored`.
     pub(super) fn add(&mut self, own: &Type, stored: (&[u8], &Arc<Pairs>), value: &dyn Value) {
         // A value that cannot be encoded never gets into a checkpoint, and so loses nothing.
         let Some(written) = draft(value) else { return };
@@ -61,12 +72,13 @@ impl Losses {
     }
 }
 
+/// Compares a stored value with `written`, this program's encoding of the same value.
 struct Walk<'a> {
     losses: &'a mut Losses,
     own: &'a Type,
     stored: (&'a [u8], &'a Arc<Pairs>),
     written: &'a Draft,
-    /// The types around the current value, with their paths.
+    /// The schema nodes that enclose the current position, each with its path.
     open: Vec<(Id, String)>,
 }
 
@@ -76,7 +88,7 @@ impl<'a> Walk<'a> {
             return;
         }
         let node = self.own.schema.unwrapped(id);
-        // All levels of a recursive type have the path of the first.
+        // A recursive type reuses the path of its outermost level, so paths do not grow with depth.
         let is_named = matches!(node, Node::Struct(_) | Node::Enum(_));
         let outer = self.open.iter().find(|(it, _)| is_named && self.is_node(*it, node));
         let path = outer.map_or(path, |(_, path)| path).to_owned();
@@ -116,7 +128,7 @@ impl<'a> Walk<'a> {
         std::ptr::eq(self.own.schema.unwrapped(id), node)
     }
 
-    /// Both sides have keys and values in turn.
+    /// Compares the entries of two maps or structs. In both slices, keys and values alternate.
     fn entries(&mut self, stored: &[&'a [u8]], written: &[&'a [u8]], node: &Node, path: String) {
         let (stored, is_struct) = (stored.as_chunks().0, matches!(node, Node::Struct(_)));
         let mut written = BTreeMap::from_iter(written.as_chunks().0.iter().map(|[k, v]| (*k, *v)));
@@ -149,20 +161,22 @@ impl<'a> Walk<'a> {
                 if let (Node::Map([id, _]), None) = (node, other) {
                     self.value(key, None, *id, &own_path);
                 }
-                // A hidden key may be data, so only the last one is part of a path.
+                // A key that the schema does not know may be user data instead of a field name. Do
+                // not pass it down, so that it appears only at the end of a path.
                 let path = if id.is_some() { &own_path } else { &path };
                 self.value(value, other, *id.unwrap_or(&Id::MAX), path);
             }
         }
         self.losses.adds |= !written.is_empty();
-        // A field that the struct only writes holds no data.
+        // Count the fields that this program adds. Skip those that it writes but never reads, since
+        // they hold no data.
         let Node::Struct(fields) = node else { return };
         for name in written.into_keys().map(name).filter(|it| fields.contains_key(*it)) {
             *self.losses.surplus.entry(join(&path, name)).or_default() += 1;
         }
     }
 
-    /// Judges a suspect, and records its `loss` unless the program keeps it.
+    /// Returns whether the program reads a suspect entry. If it does not, records `loss` at `path`.
     fn is_kept(&mut self, [key, value]: [&[u8]; 2], path: &str, loss: Loss) -> bool {
         let Losses { lost, kept, suspects, .. } = &*self.losses;
         if kept.get(path).is_some_and(|known| known.as_ref().is_none_or(|it| it == value)) {
@@ -184,23 +198,27 @@ impl<'a> Walk<'a> {
         true
     }
 
-    /// Returns `None` if the entry is lost, and otherwise its record in [`Losses::kept`].
+    /// Runs the trials for a suspect. Returns `None` if the entry is lost, and otherwise what to
+    /// record in [`Losses::kept`].
     fn try_out(&self, [key, value]: [&[u8]; 2], loss: Loss) -> Option<Option<Vec<u8>>> {
         let usual = self.written.local_hash().ok();
         if self.decode_with(None) != usual {
-            // No trial can tell, because each decoding differs, as with a random default.
+            // Each decoding gives another value, as with a random default, so a trial proves
+            // nothing. Rely on whether the struct declares the field.
             return (loss.is_declared == Some(true)).then_some(None);
         }
         let matters = |part| Some(self.decode_with(Some(changeable_byte(part)?)) != usual);
         match matters(key) {
-            // The program reads the entry under an alias, or converts it.
+            // The key matters, so the program reads the entry under an alias, or converts it.
             Some(true) => Some(None),
-            // It may omit the entry because that has the default.
+            // The program may read the entry, yet omit it when writing because it has the default
+            // value. Then altering the value changes the result.
             _ => matters(value).or(loss.is_declared)?.then(|| Some(value.into())),
         }
     }
 
-    /// Returns a hash of the value that the stored bytes give if one of them is flipped.
+    /// Decodes the stored bytes, and returns a hash of the resulting value. `flipped` names a byte
+    /// to alter first, and the bits to flip in it.
     fn decode_with(&self, flipped: Option<(&u8, u8)>) -> Option<u64> {
         let copy = |bytes: &[u8]| {
             let mut copy = bytes.to_vec();
@@ -214,12 +232,16 @@ impl<'a> Walk<'a> {
     }
 }
 
+/// Encodes `value` with this program. Returns `None` if the encoding fails or panics.
 fn draft(value: &dyn Value) -> Option<Draft> {
     catching(|| Draft::write(usize::MAX, |writer| value.write(writer))).ok()?.ok()
 }
 
-/// Returns a byte of the first scalar that is not empty, and the bits that make it another
-/// scalar of its kind. A name then ends with a control character, so that no field has it.
+/// Chooses how a trial alters `value`: returns a byte of its first non-empty scalar, and the bits
+/// to flip.
+///
+/// The result is another scalar of the same kind. An altered name ends with a control character, so
+/// it cannot match another field.
 fn changeable_byte(value: &[u8]) -> Option<(&u8, u8)> {
     let last = value.last().filter(|_| content(value) != Content::Empty)?;
     match head(value) {

@@ -22,7 +22,7 @@ pub(crate) fn catching<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
         .map_err(|panic| Panic { message: panic_message(&*panic).to_owned() })
 }
 
-/// Like [`catching`], for work that has an error of its own.
+/// Like [`catching`], but for work that returns a `Result`. Converts a panic into its error type.
 pub(super) fn try_catching<T, E: From<Panic>>(work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     catching(work)?
 }

@@ -26,7 +26,7 @@ pub trait Query<T>: Serialize + DeserializeOwned + 'static {
     fn answer(self, value: &T) -> Self::Answer;
 }
 
-/// Why a query of a type has no answer.
+/// Why a query of a replicated type has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum QueryError {
     #[error("query `{name}` cannot be decoded: {source}")]

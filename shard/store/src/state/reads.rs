@@ -18,7 +18,7 @@ use crate::store::shard::ShardView;
 
 type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, ReadError>;
 
-/// Why a read of a value has no answer.
+/// Why a read of a replicated value has failed.
 #[derive(Debug, thiserror::Error)]
 enum ReadError {
     #[error(transparent)]

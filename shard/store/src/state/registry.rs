@@ -22,7 +22,8 @@ use super::{image, variants};
 use crate::envelope::write_body;
 use crate::limits::{COMMANDS_MAX, DEFAULT_BYTES_MAX, TYPE_NAME_BYTES_MAX, TYPES_MAX};
 
-/// Decodes a stored value. In the plain encoding, the pairs have the entries of its maps.
+/// Decodes a stored value. The plain encoding stores the entries of the value's maps separately, in
+/// the `Pairs`.
 type Decode = fn(&[u8], &Arc<Pairs>) -> Result<Box<dyn Value>, DecodeError>;
 
 /// Decodes a default, or returns that of this program.
@@ -140,16 +141,18 @@ impl Type {
         self.migrations.iter().any(|version| from < *version && *version <= to)
     }
 
-    /// Returns whether the program declares that it has removed a field after this version.
+    /// Returns whether `REMOVED` lists the field at `path` as removed in a version later than
+    /// `after`.
     pub(super) fn has_removed(&self, path: &str, after: u32) -> bool {
         self.removed.iter().any(|(version, removed)| *version > after && *removed == path)
     }
 
-    /// Returns the lines that declare the removal of further fields after this version.
+    /// Returns the Rust code that declares `paths` as removed in a version later than `after`, for
+    /// an error message. The code includes the existing entries of `REMOVED`.
     pub(super) fn removal(&self, paths: &BTreeSet<String>, after: u32) -> String {
         let version = self.version().max(after + 1);
         let all = self.removed.iter().copied().chain(paths.iter().map(|it| (version, it.as_str())));
-        // A dropped map within `flatten` has a path for each of its keys.
+        // Limit the list, because a dropped map within `flatten` has one path for each of its keys.
         let all = Vec::from_iter(all.take(self.removed.len() + 64));
         format!("const VERSION: u32 = {version}; const REMOVED: &[(u32, &str)] = &{all:?};")
     }
@@ -199,7 +202,7 @@ impl Registry {
         self.iter().fold(0, |program, own| program ^ hash(own))
     }
 
-    /// Like [`program`](Self::program), but also tells apart the Rust types of one executable.
+    /// Like [`program`](Self::program), but also distinguishes the Rust types of one executable.
     pub(crate) fn rust_types(&self) -> u64 {
         self.iter().fold(self.program(), |all, own| all ^ short_hash(&[own.rust_name.as_bytes()]))
     }
@@ -230,8 +233,8 @@ impl Registry {
         let Definition { version, commands } = &own.definition;
         let is_newer = *version > active.version;
         let mut parts = shape.map(|it| own.shape.commands.lacks(&it.commands)).unwrap_or_default();
-        // A command with a variant that a later version has dropped fails to decode, so only a
-        // dropped field could go unnoticed.
+        // A newer version may drop variants, because a command that uses one then fails to decode.
+        // A dropped field would be ignored silently, so its removal must be declared.
         parts.retain(|path, is_field| {
             !is_newer || *is_field && !own.has_removed(path, active.version)
         });

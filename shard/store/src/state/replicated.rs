@@ -41,11 +41,13 @@ pub trait Replicated: Default + Serialize + DeserializeOwned + Send + Sync + 'st
     /// deterministic, and must stay as they are.
     const MIGRATIONS: &'static [Migration<Self>] = &[];
 
-    /// The fields that this program drops on purpose, each with the version that has removed it:
-    /// `&[(2, "users.*.fax")]`.
+    /// The fields that this program drops on purpose, each with the version that removed it. For
+    /// example, `&[(2, "users.*.fax")]` says that version 2 removed `fax` from every item of
+    /// `users`.
     ///
-    /// A program does not start if it would lose any other stored field, or a field of the active
-    /// commands. The refusal prints the entry. Keep it while any data or backup has the field.
+    /// A program refuses to start if it would drop a field that is not listed here, either from
+    /// stored values or from the commands of the active version. The error prints the entry to add.
+    /// Keep the entry as long as any data or backup has the field.
     const REMOVED: &'static [(u32, &'static str)] = &[];
 
     /// A request to change the value. A group accepts a new variant or field once all members have

@@ -1,7 +1,7 @@
 //! A command or query on its way to nodes whose program may be older than the caller's.
 //!
-//! If a node refuses one of the fields, the caller leaves it out, but only if the request then
-//! means the same.
+//! If a node refuses a field that it does not know, the caller retries without that field. It does
+//! so only if the field has its default value, so that the request means the same.
 
 use quorate_replicator::support::frozen_text::{FrozenText, LACKS_FIELD};
 use quorate_replicator::{Error, ErrorKind};
@@ -95,8 +95,10 @@ impl Request {
         if guessed != canonical && is_stable() { guessed } else { canonical }
     }
 
-    /// Leaves out the field that a node names in its `reason` for a refusal, if the field has its
-    /// default. Returns whether it could.
+    /// Removes the field that a node has refused as unknown, if the field has its default value.
+    ///
+    /// `reason` is the node's refusal, which names the field. Returns whether the field was
+    /// removed.
     pub fn omit_lacking_field(&mut self, reason: &str) -> bool {
         let Some(FrozenText::LacksField(name)) = FrozenText::parse(reason) else { return false };
         self.without(name).map(|bytes| self.bytes = bytes).is_some()
@@ -127,8 +129,10 @@ pub enum FieldCheckError {
     },
 }
 
-/// Refuses a marked command of which this program would ignore a part. Plain commands always pass,
-/// because the older clients that send them cannot retry without a field.
+/// Refuses a command that has a field which this program would ignore.
+///
+/// Only commands in the marked encoding are checked. Commands in the plain encoding come from older
+/// clients, which cannot retry without the field.
 ///
 /// # Errors
 ///

@@ -27,7 +27,7 @@ pub(super) struct Doubts<'a> {
     pub(super) hidden: Vec<Entry<'a>>,
 }
 
-/// A part of a value that the type of a schema cannot decode.
+/// A part of an encoded value that does not fit the schema.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Mismatch {
     #[error("a number as large as {0}")]
@@ -76,7 +76,7 @@ impl Schema {
             })
     }
 
-    /// Compares a value with the schema.
+    /// Compares an encoded value with the schema, and returns the keys that the type may not know.
     pub(super) fn doubts<'a>(&self, value: &'a Outline<'a>) -> Result<Doubts<'a>, Mismatch> {
         let mut doubts = Doubts::default();
         self.walk(0, value, &mut doubts).map(|()| doubts)

@@ -133,7 +133,7 @@ pub(super) fn decode_entry<E: DeserializeOwned>(entry: &[u8]) -> Result<E, Decod
     decode_nested(entry, STORED_DEPTH_MAX)
 }
 
-/// Calls `encode`, and returns the maps that it has met. They are numbered from 1.
+/// Calls `encode`, and returns the maps that it encountered. They are numbered from 1.
 pub(super) fn collecting<T>(encode: impl FnOnce() -> T) -> (T, Vec<Box<dyn Frozen>>) {
     let _scope = Scope::enter(&SET_ASIDE, Some(Vec::new()));
     (encode(), SET_ASIDE.take().unwrap_or_default())

@@ -1,5 +1,7 @@
-//! The values that have changed since the stored checkpoint, which a single node keeps for the next
-//! build of its program.
+//! Tracks the replicated values that have changed since the last stored checkpoint.
+//!
+//! A single node saves these values for the next build of its program. After a code change,
+//! replaying the log could produce other values, so the new build can take the saved ones instead.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -19,20 +21,22 @@ use super::value::Value;
 use crate::envelope::{decode_body, write_body};
 use crate::group::world::World;
 
-/// More values than this would not fit, however small they are.
+/// The most values that are tracked. More would exceed `RESULTS_BYTES_MAX`, however small they are.
 const VALUES_MAX: usize = 4096;
 
-/// The active version and default of each type, and the namespace, type and content of each value.
-/// This is stored, so it must not change.
+/// The saved form: the active version and default value of each type, and then the namespace, type
+/// name and encoding of each value. It is stored on disk, so it must not change.
 type Encoded<'a> =
     (BTreeMap<&'a str, (u32, Option<&'a ByteString>)>, Vec<(ShardKey, &'a str, &'a ByteString)>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Unstored {
-    /// The values that have changed after this index.
+    /// The index after which `values` covers all changes.
     base: u64,
-    /// The index of each one's last change, and its content unless that has yet to be encoded.
+    /// For each changed value, the index of its last change, and its encoding once that is
+    /// computed.
     values: BTreeMap<ValueId, (u64, Option<Vec<u8>>)>,
+    /// The index of the last change to any value.
     pub(crate) last_change: u64,
     /// Whether the values have outgrown the limit since the last checkpoint began.
     pub(super) has_overflowed: bool,
@@ -47,6 +51,7 @@ impl Unstored {
         }
     }
 
+    /// Forgets all values, because there are too many or they cannot be encoded.
     fn overflow(&mut self) {
         (self.base, self.values, self.has_overflowed) = (self.last_change, BTreeMap::new(), true);
     }
@@ -62,6 +67,8 @@ impl Unstored {
         (self.base, encoded)
     }
 
+    /// Encodes the changed values. Returns `None` if one cannot be encoded, or they exceed the
+    /// limit.
     fn encode(&mut self, world: &World) -> Option<Vec<u8>> {
         world.types().unstorable().is_empty().then_some(())?;
         let (mut room, mut values) = (RESULTS_BYTES_MAX, Vec::with_capacity(self.values.len()));
@@ -95,7 +102,8 @@ impl Unstored {
 pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, RestoreError> {
     let (types, values): Encoded<'_> =
         decode_body(encoded).map_err(|it| RestoreError::new(it.to_string()))?;
-    // The replay refuses a program that lacks a type or a version.
+    // Skip the types that this program lacks, or has only in an older version. Replaying the log
+    // refuses to start in those cases.
     let known = registry.iter().filter_map(|own| Some((own, *types.get(own.name)?)));
     let judge = |(own, (version, default)): (&Type, (u32, Option<&ByteString>))| {
         let mut losses = Losses::default();
@@ -107,7 +115,7 @@ pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, Re
     known.filter(|(own, (version, _))| own.version() >= *version).map(judge).collect()
 }
 
-/// Replaces the values of a group with the encoded ones.
+/// Replaces the group's values with those that `Unstored::results` has encoded.
 pub(crate) fn take(registry: &Registry, world: &World, encoded: &[u8]) -> Result<(), RestoreError> {
     let (_, values): Encoded<'_> =
         decode_body(encoded).map_err(|it| RestoreError::new(it.to_string()))?;

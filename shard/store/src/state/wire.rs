@@ -67,12 +67,14 @@ pub const OUTBOXES: u16 = 155;
 pub const POSITIONED: u16 = 156;
 /// The query `(type, id)`. Like [`EFFECTS`], but lists the effects after that id.
 pub const EFFECTS_AFTER: u16 = 159;
-/// The query `(type, after)`, to any namespace of a group. The answer lists the next namespaces of
-/// that group that have a value. It shares its number with an operation, because a wider range of
-/// kinds would change hashed refusals.
+/// The query `(type, after)`, sent to any namespace of a group. The answer lists the next
+/// namespaces of that group that have a value of the type.
+///
+/// The query reuses the number of an operation. A new number would widen the extension's range of
+/// kinds, and so change refusals that are part of the history hash.
 pub const NAMESPACES: u16 = ANNOUNCE;
 
-/// The length of each answer to [`NAMESPACES`] but the last.
+/// The number of namespaces in a full answer to [`NAMESPACES`]. A shorter answer is the last.
 pub const PAGE_MAX: usize = 1000;
 
 pub(crate) fn is_command(operation: &[u8]) -> bool {
@@ -116,8 +118,8 @@ pub fn shape_announcement(node: NodeId, types: &[TypeStatus]) -> impl Serialize 
     announcement
 }
 
-/// Returns the body that makes a group use a type as the node of `status` has it. The group records
-/// the type's shape, and migrates its values.
+/// Returns the body of a `DEFINE`, which activates a type as defined by the node that reported
+/// `status`. The group then records the type's shape, and migrates its values.
 pub fn definition_of(status: &TypeStatus) -> impl Serialize {
     // A group records a shape only if the definition lists all commands that it has ever had.
     let mut definition = status.definition.clone();

@@ -56,7 +56,7 @@ impl Core {
         }
     }
 
-    /// Returns how many more bytes of data fit. All change lists can be evicted to make room.
+    /// Returns how many more bytes of data fit. All change lists can be evicted to free space.
     #[inline]
     pub(crate) fn room(&self) -> u64 {
         let bytes_max = self.limits.state_bytes_max.saturating_add(self.histories.bytes());

@@ -27,8 +27,11 @@ pub(crate) struct Shard {
     /// Only the apply thread writes, for one run of frames at a time. Readers hold the lock for one
     /// page. Only the apply thread may lock other shards while holding this lock.
     ///
-    /// The state may be cold. To reach rows or changes, lock it through the `World`.
-    /// std's lock, because its poisoning keeps readers from half an operation after a panic.
+    /// The state may be cold, that is, on disk. To reach rows or changes, lock it through the
+    /// `World`.
+    ///
+    /// This is std's lock, because poisoning keeps readers from seeing a half-applied operation
+    /// after a panic.
     pub(crate) state: RwLock<ShardState>,
     /// The number of sweeps for cold shards since the last use.
     idle_sweeps: AtomicU32,
@@ -43,7 +46,8 @@ impl Shard {
         &self.key
     }
 
-    /// Loads the lock into the CPU's cache. Taking it cannot overlap with other misses.
+    /// Loads the lock into the CPU's cache. Unlike this plain read, acquiring the lock cannot
+    /// overlap with other cache misses.
     #[inline]
     pub(crate) fn prefetch(&self) {
         std::hint::black_box(self.state.is_poisoned());
@@ -323,8 +327,8 @@ impl<'a> ShardView<'a> {
         self.state.row(table, key).map(Row::view)
     }
 
-    /// Returns the row of each key. In a large table, this is faster than [`get`](Self::get) for
-    /// each.
+    /// Returns the row of each key. In a large table, this is faster than calling
+    /// [`get`](Self::get) for each key, because the cache misses overlap.
     pub fn get_many<K: AsRef<[u8]>>(
         self,
         table: u8,
@@ -337,11 +341,14 @@ impl<'a> ShardView<'a> {
         })
     }
 
-    /// Counts the rows of a range that pass `test`, until it has visited about `visits_max`.
+    /// Counts the rows of a range that pass `test`. Stops after visiting about `visits_max` rows.
     ///
-    /// The table remembers its counts, so it must always be given the same test. A later call then
-    /// visits only the rows near the ends of its range and near the writes since. How far a call
-    /// gets thus differs between nodes: only a [query](crate::Extension::query) may use this.
+    /// The table caches the counts of its subtrees, so every call on a table must pass the same
+    /// `test`. A later call visits only the rows near the ends of its range, and near rows written
+    /// since.
+    ///
+    /// The cache is not replicated, so a call may stop at different keys on different nodes. Use
+    /// this only in a [query](crate::Extension::query), never in an operation.
     pub fn count(
         self,
         table: u8,

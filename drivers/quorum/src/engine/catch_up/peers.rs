@@ -160,7 +160,7 @@ impl Peers {
         }
     }
 
-    /// Makes room to track a non-validator, evicting the longest-silent one if necessary.
+    /// Frees a slot to track a non-validator, evicting the longest-silent one if necessary.
     fn make_room_for(&mut self, follower: NodeId, view: &View) -> Option<NodeId> {
         let followers = || self.all.iter().filter(|(node, _)| !view.knows(**node));
         if self.all.contains_key(&follower) || followers().count() < FOLLOWERS_MAX {

@@ -98,7 +98,7 @@ impl Candidates {
         self.all.insert(candidate.entry.tag.0, candidate);
     }
 
-    /// Returns whether `proposer` has room for another candidate, evicting its oldest rejected
+    /// Returns whether `proposer` has capacity for another candidate, evicting its oldest rejected
     /// candidate if necessary.
     pub(super) fn make_room_for(&mut self, proposer: u64) -> bool {
         let its = || self.all.iter().filter(|(_, candidate)| candidate.from == Some(proposer));

@@ -2,8 +2,8 @@
 //!
 //! Every proposal and vote waits for a flush of its sender. A validator allows for its own flush
 //! time, and for that of the fastest quorum, so a proposer loses its turn only to a faster quorum.
-//! Validators report their slow flushes. The honest ones are a quorum, so a liar cannot raise the
-//! timeouts above the time of an honest validator.
+//! Validators report their slow flushes. The honest validators form a quorum, so a Byzantine one
+//! cannot raise the timeouts above the time of an honest validator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -60,7 +60,7 @@ impl ConsensusHandler<'_> {
     #[must_use]
     pub(crate) fn propose_own(&mut self) -> Option<Decision> {
         let value = self.state.candidates.own()?;
-        // After a slow flush, the timestamp of the batch would look like that of a liar.
+        // After a slow flush, the batch's timestamp would be so old that it looks Byzantine.
         let drift = Duration::from_millis(self.view.genesis.log_time_drift_max_ms());
         if self.state.round() == 0 && self.state.flush_time.own(self.view.now) > drift / 2 {
             send::urgent(
@@ -115,7 +115,8 @@ impl ConsensusHandler<'_> {
         let early_by = if let Verdict::Ahead(by) = verdict { Some(by) } else { None };
         planted!(LogTimeUnjudged, early_by = None);
         // A prevote quorum includes an honest validator that found the candidate timely. Others may
-        // be locked on it, and an announcement that a liar withholds from this node never arrives.
+        // be locked on it, and an announcement that a Byzantine node withholds from this node never
+        // arrives.
         if let Some(by) = early_by.filter(|_| !self.had_polka(&proposed)) {
             self.state.clock.defer(proposed, by, self.view, self.out);
             return None;

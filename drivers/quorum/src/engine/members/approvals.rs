@@ -92,7 +92,7 @@ impl Approvals {
         }
     }
 
-    /// Makes room for another approval by `node`, evicting its oldest one if necessary.
+    /// Frees a slot for another approval by `node`, evicting its oldest one if necessary.
     fn make_room_for(&mut self, node: u64) {
         let approved = self.by_validator.entry(node).or_default();
         if approved.len() >= APPROVALS_PER_VALIDATOR

@@ -32,7 +32,7 @@ pub(super) enum Blocker {
     Temporary(#[from] Delay),
 }
 
-/// Why this node refuses a change proposal, given the validators that it knows.
+/// Why this node refuses a change proposal, judged against its current validator set.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Objection {
     #[error(transparent)]

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::range::KeyValue;
 
-/// Executes `(run: u64, Import)`, and returns whether that is complete.
+/// Executes one step of an import. The body is `(run: u64, Import)`, and the result is whether the
+/// step is complete. Only `Abort` may need repeating.
 pub const IMPORT: u16 = 247;
 
 /// Query: returns the first [`Page`](super::Page) of the imported keys, from the given bytes on.

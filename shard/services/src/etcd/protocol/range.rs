@@ -5,7 +5,7 @@ use std::ops::{Bound, RangeBounds};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// About how many bytes a pair takes in a reply, beyond its key and value.
+/// The approximate size of a key-value pair in a reply, excluding the key and the value.
 pub(crate) const PAIR_BYTES: usize = 32;
 
 /// One version of a key.

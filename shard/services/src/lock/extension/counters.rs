@@ -5,7 +5,7 @@ use quorate_shard::{ShardContext, Update};
 use crate::lock::row::COUNTERS;
 use crate::lock::statistics::Counters;
 
-/// Changes the counters. Call it after all other writes, whose room it could otherwise take.
+/// Changes the counters. Call it after all other writes, or it could take the space that they need.
 pub(super) fn update(context: &mut ShardContext<'_>, change: impl FnOnce(&mut Counters)) {
     // A full state may refuse to create the row, which must not fail a release.
     let _ = context.update(COUNTERS, &[], |row, new| {

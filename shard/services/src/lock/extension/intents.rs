@@ -1,5 +1,8 @@
-//! The operation [`END`](crate::lock::protocol::END), which first records an *intent* to end a
-//! claim or lease, and ends it once the client confirms that intent.
+//! The operation [`END`](crate::lock::protocol::END), which ends a claim or a lease in two steps.
+//!
+//! The first request records an *intent* to end it, and the second confirms the intent. Resuming
+//! the claim or lease cancels the intent, so a delayed request cannot end what a client has
+//! resumed.
 
 use quorate_shard::{Refusal, ShardContext};
 

@@ -111,6 +111,6 @@ pub trait Database: Send + 'static {
     fn reader(&mut self) -> Result<Self::Reader>;
 
     /// Answers a query from the committed content, concurrently with commands. Up to 16 queries run
-    /// at once, plus up to 48 whose callers have given up. An error fails only this query.
+    /// at once, plus up to 48 whose callers have stopped waiting. An error fails only this query.
     fn query(reader: &Self::Reader, query: Self::Query) -> Result<Self::Answer>;
 }

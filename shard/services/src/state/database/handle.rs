@@ -67,7 +67,7 @@ impl<D: Database> Handle<D> {
         }
     }
 
-    /// Returns a handle whose calls give up after `within`. The default is ten seconds.
+    /// Returns a handle whose calls time out after `within`. The default is ten seconds.
     #[must_use]
     pub fn within(&self, within: Duration) -> Self {
         Self { options: self.options.within(within), ..self.clone() }

@@ -38,8 +38,8 @@ pub struct Machine<D: Database> {
     applied: Option<Position>,
     /// The directory comes last, because it must outlive the database.
     opened: Option<(D, Directory)>,
-    /// The index and the error of a failed command. No further command or commit reaches the
-    /// database.
+    /// The batch index and the error of a failed command. After a failure, no further command or
+    /// commit reaches the database.
     failure: Option<(u64, Arc<DatabaseError>)>,
     checksum: Checksum,
     /// The slot and the namespace of the running command. They stay after a panic.
@@ -191,7 +191,8 @@ impl<D: Database> Application for Machine<D> {
 
 impl<D: Database> OwnDisk for Machine<D> {
     fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, DatabaseError> {
-        // A node opens its files again after it has mended them.
+        // Close the database first if it is open: a node reopens its files after it has repaired
+        // them.
         *self.slot.reader.write() = None;
         self.opened = None;
         let database = (self.open)((*directory).as_ref()).map_err(DatabaseError::failed("open"))?;

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 const QUERIES_MAX: usize = 16;
 
 /// Maximum number of threads for queries. A query keeps its thread until it ends, even if its
-/// caller has given up.
+/// caller has stopped waiting.
 const THREADS_MAX: usize = 64;
 
 /// Answers queries, in this process or through another node.
@@ -47,7 +47,7 @@ pub struct LocalQueries {
 }
 
 impl LocalQueries {
-    /// `readers` must belong to the state machine of `backend`.
+    /// Creates a runner of queries. `readers` must belong to the state machine of `backend`.
     pub fn new(backend: Arc<dyn Backend>, readers: Arc<dyn Readers>) -> Self {
         let (slots, threads) = (Semaphore::new(QUERIES_MAX), Arc::new(Semaphore::new(THREADS_MAX)));
         Self { backend, readers, slots, threads }

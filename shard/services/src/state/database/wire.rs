@@ -1,6 +1,6 @@
 //! The encoding of commands and queries: the name of the database, a zero byte, and MessagePack.
 //!
-//! Commands are stored in the log, so it must not change.
+//! Commands are stored in the log, so this encoding must not change.
 
 use quorate_replicator::Bytes;
 use quorate_shard::state::wire;
@@ -12,7 +12,7 @@ use super::contract::Database;
 /// occurs in UTF-8, so no database name starts with it.
 pub(super) const WITH_POSITION: u8 = 0xff;
 
-/// Why a command or a query cannot be decoded. `what` names its kind.
+/// Why a command or a query cannot be decoded. `what` says which of the two it is.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
     #[error("this is no {what} for `{database}`, the database of this node")]

@@ -194,7 +194,7 @@ impl Term {
         }
     }
 
-    /// Waits until this program has met an effect that it cannot read, while another process waits
+    /// Waits until this program has hit an effect that it cannot read, while another process waits
     /// for the lock. That process may run a newer program.
     pub(super) async fn has_successor_for(&self, unreadable: &Notify) {
         let Election { locks, home, name, .. } = &self.election;

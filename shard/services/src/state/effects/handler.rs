@@ -10,7 +10,7 @@ use quorate_shard::state::Emits;
 use quorate_shard::state::wire::{DecodeError, Request};
 use tokio::task::JoinError;
 
-/// A call of a handler, which ends with its command or with its error.
+/// A running call of a handler. It returns the handler's follow-up command, if any, or an error.
 pub(super) type Running =
     Pin<Box<dyn Future<Output = Result<Option<Command>, EffectError>> + Send>>;
 
@@ -24,13 +24,14 @@ pub enum EffectError {
     /// The application's handler has returned an error.
     #[error("{message}")]
     Handler {
-        /// The text of the error, whose type need not be more than `Display`.
+        /// The text of the error. Only the text is kept, because the handler's error type need only
+        /// implement `Display`.
         message: String,
     },
     /// This program cannot decode the effect.
     #[error("this program cannot decode it: {0}")]
     Undecodable(#[from] DecodeError),
-    /// The nodes run a newer program, and decoding has dropped a part of the effect.
+    /// The nodes run a newer program than this runner, which would ignore a part of the effect.
     #[error("this program may ignore a part of it; run the program of the nodes")]
     Outdated,
     /// The runner could not ask the nodes for the version of their program.
@@ -39,10 +40,10 @@ pub enum EffectError {
     /// The threads that run the handlers could not be started.
     #[error("cannot start threads: {0}")]
     Threads(#[source] Arc<io::Error>),
-    /// The runner no longer waits for the call.
+    /// The call of the handler was cancelled, because the runner stopped waiting for it.
     #[error("the call was cancelled")]
     Cancelled,
-    /// The task of the call has panicked, or was aborted.
+    /// The task that calls the handler has panicked, or was aborted.
     #[error(transparent)]
     Task(#[from] JoinError),
 }
@@ -89,8 +90,8 @@ where
 
 /// A handler that reports back to the value of `T` with a command.
 ///
-/// The group applies the command once, together with the removal of its effect, and also when the
-/// outbox is full. Nobody gets its reply.
+/// The group applies the command once, in the operation that removes the effect from the outbox.
+/// The command runs even if the outbox is full. Its reply is discarded.
 pub struct WithCommand<T: Emits>(Box<dyn Fn(Effect<T::Effect>) -> Running + Send + Sync>);
 
 impl<T: Emits> WithCommand<T> {

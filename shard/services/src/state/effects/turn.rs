@@ -123,7 +123,8 @@ impl Turn {
             Some(Handled { id, command: Some(command) }) => {
                 let completed = match command {
                     Ok(command) => self.outbox.complete_effect(*id, command.clone()).await,
-                    // The next turn reports the error again, and `Error` cannot be cloned.
+                    // Keep the original error, which the next turn reports again. `Error` is not
+                    // `Clone`, so build a copy.
                     Err(error) => Err(Error::new(error.kind(), error.to_string())),
                 };
                 completed.map_err(|error| Failure::Command { id: self.text(*id), error })?;

@@ -56,7 +56,8 @@ impl From<Failure> for ProposeError {
     }
 }
 
-/// Returns whether an outcome may be due to a change of the policy.
+/// Returns whether a proposal was denied, or rejected for a reused id. A recent change of the
+/// policy can cause either outcome wrongly.
 const fn is_doubtful(outcome: &Result<Decision, Failure>) -> bool {
     matches!(outcome, Err(Failure::Denied(_)) | Ok(Decision::Reject(Rejection::IdReused)))
 }
@@ -64,9 +65,9 @@ const fn is_doubtful(outcome: &Result<Decision, Failure>) -> bool {
 /// A node's backend, as one authenticated principal may use it.
 ///
 /// - Proposals carry the principal's name once a policy exists, and the state machine checks them.
-///   Where members may lie, clients add and sign the name themselves.
+///   Where members may be Byzantine, clients add and sign the name themselves.
 /// - In a group without rules, the node checks proposals against its default rules.
-/// - [`decision`](Backend::decision) withholds replies, since it cannot tell whose they are.
+/// - [`decision`](Backend::decision) withholds replies, since it does not know who owns them.
 ///   Proposing the frame again returns the reply to its owner.
 /// - Subscriptions deliver only the frames that the principal may watch.
 ///
@@ -79,7 +80,8 @@ pub struct Caller {
     principal: Arc<str>,
     /// Whether the caller is the program that embeds the node.
     is_embedded: bool,
-    /// The default rules of the node, unless they give the principal all rights.
+    /// The node's default rules. `None` if there are none, or if they give the principal all
+    /// rights.
     restriction: Option<DefaultRules>,
     /// Whether other nodes believe this node about the name of a principal.
     is_believed: OnceLock<bool>,
@@ -137,9 +139,12 @@ impl Caller {
         }
     }
 
-    /// Checks a denial or a reused id, either of which may be due to a change of the policy.
+    /// Checks a denial or a reused id again, since a recent policy change may have caused either.
     ///
-    /// A session cannot do this, because only the node knows how old its copy of the policy is.
+    /// After a denial, the node catches up with the policy and proposes the frame once more.
+    ///
+    /// This cannot be left to the client's session, because only the node knows how old its copy of
+    /// the policy is.
     async fn reconsider(
         &self,
         frame: Frame,
@@ -224,10 +229,11 @@ impl Caller {
         Ok(frame.clone())
     }
 
-    /// Refuses a write that no stored rule will check, unless the default rules allow it.
+    /// Checks a write against the node's default rules, if the group's policy has no rule.
     fn check_default_rules(&self, shard: &ShardKey) -> Result<(), Denial> {
         let Some(rules) = &self.restriction else { return Ok(()) };
-        // An addressed frame is applied under the policy of the group that it names.
+        // A frame that is addressed to a specific group is checked against that group's policy, so
+        // that policy must have rules too.
         let addressed = shard.address().map(|group| self.shards.policies.of(group));
         if self.shards.policy(shard).is_enforced() && addressed.is_none_or(|it| it.is_enforced()) {
             return Ok(());
@@ -451,7 +457,8 @@ impl Backend for Caller {
     }
 
     fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
-        // The replies of a database are its own.
+        // A database has its own reply format, so its replies cannot be read as refusals of the
+        // store.
         Outcome::of(frame, reply).refusal().filter(|_| !self.shards.guards_database())
     }
 

@@ -1,4 +1,4 @@
-//! Finds out which extensions have data, such as events or etcd keys, which no scan shows.
+//! Finds the extensions that have data, such as events or etcd keys. A KV scan does not show it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,23 +17,24 @@ use crate::limits::PAGE_KEYS_MAX;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ExtensionUse {
-    /// The number of namespaces.
+    /// The number of namespaces in which the extension has data.
     pub namespaces: u64,
-    /// The first of them.
+    /// The first of those namespaces.
     pub first: ShardKey,
 }
 
-/// The uses by the name of their extension.
+/// Where each extension has data, by the extension's name.
 type Uses = BTreeMap<String, ExtensionUse>;
 
-/// The namespaces that one call examines.
+/// Selects the namespaces that one call examines: those that follow `after`, in one or all
+/// organisations.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     only_org: Option<String>,
     after: Option<ShardKey>,
 }
 
-/// The uses, and the last examined namespace if more may follow.
+/// The result of one call, and the last examined namespace if more may follow.
 type Answer = (Uses, Option<ShardKey>);
 
 impl Kv {
@@ -55,8 +56,11 @@ impl Kv {
         examine(&**self.reads(), shard, options, &mut uses).await.map(|()| uses)
     }
 
-    /// Like [`extensions_of`](Self::extensions_of), for the readable namespaces of `org`, or of
-    /// all organisations. Each call to a node may take `within`.
+    /// Like [`extensions_of`](Self::extensions_of), but for all namespaces that the caller may
+    /// read.
+    ///
+    /// `org` restricts the search to one organisation. `within` is the timeout of each request to a
+    /// node, not of the whole search.
     ///
     /// # Errors
     ///
@@ -91,6 +95,7 @@ fn add(uses: &mut Uses, name: String, found: ExtensionUse) {
     uses.entry(name).and_modify(|it| it.namespaces += namespaces).or_insert(found);
 }
 
+/// Adds the extensions that have data in `shard` to `uses`.
 async fn examine(
     reads: &dyn Reads,
     shard: &ShardKey,
@@ -104,7 +109,10 @@ async fn examine(
     Ok(())
 }
 
-/// Examines about a page of namespaces. The barrier for the first names covers all later reads.
+/// Examines about one page of namespaces.
+///
+/// Only the first listing waits for a read barrier. All later reads are local, and at least as
+/// fresh.
 pub(super) async fn collect(
     reads: &dyn Reads,
     Request { only_org, after }: &Request,

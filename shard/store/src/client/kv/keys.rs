@@ -282,11 +282,13 @@ impl Kv {
         self.reads.scan(shard, scan, options).await
     }
 
-    /// Like [`scan`](Self::scan), but returns the page as it was at `revision`. With the revision
-    /// of the first page, all pages of a scan show one moment.
+    /// Like [`scan`](Self::scan), but returns the page as it was at `revision`.
+    ///
+    /// Pass the revision of the first page to get all pages of a scan from one consistent state.
     ///
     /// Returns `None` if the node no longer [retains](crate::ShardsBuilder::history_bytes) the
-    /// changes since, or runs 0.1.5 and the namespace has changed.
+    /// changes since `revision`. A node of release 0.1.5 cannot read earlier revisions, so with it
+    /// the result is `None` as soon as the namespace has changed.
     ///
     /// # Errors
     ///

@@ -217,7 +217,7 @@ impl Kv {
         Ok(log_time)
     }
 
-    /// Removes an empty namespace, and frees its room. Returns whether it existed.
+    /// Removes an empty namespace, and frees its space. Returns whether it existed.
     ///
     /// Its watches end as compacted. A later write creates the namespace again, above every
     /// revision that it had.

@@ -1,7 +1,8 @@
 //! Reads of all organisations, many of them in one call.
 //!
-//! A batch holds the first page of each of several organisations. A client sends the request
-//! as a query. An embedded program collects the same batch with a call for each page.
+//! A batch holds the first page of each of several organisations. A remote client requests it with
+//! one query to the server. A program that embeds the node has no server to ask, and collects the
+//! same batch with one read per page.
 
 use std::time::{Duration, Instant};
 
@@ -48,7 +49,10 @@ pub(super) async fn request<P: FirstPage>(
     ask_server(reads, envelope::encode_op(P::KIND, &(after,)), within, collected).await
 }
 
-/// Sends a query that only a server knows. In an embedded program, `collected` gives the answer.
+/// Sends a query that a server answers, but the state machine does not know.
+///
+/// If the query is refused, as in a program that embeds the node, this awaits `collected`, which
+/// builds the same answer from single reads.
 pub(super) async fn ask_server<T: DeserializeOwned>(
     reads: &dyn Reads,
     query: Bytes,

@@ -168,7 +168,8 @@ pub enum KvReadError {
 }
 
 impl KvReadError {
-    /// Returns whether the node does not know the kind of a query, as an older one may not.
+    /// Returns whether the node refused a query of a kind that it does not know, as older releases
+    /// do.
     pub const fn is_unknown_query(&self) -> bool {
         matches!(self, Self::Refused(Refusal::UnknownKind { .. }))
     }
@@ -476,7 +477,8 @@ impl Applied {
     ) -> Result<Duration, KvReadError> {
         let ReadOptions { consistency, at_least, within, .. } = options;
         self.cooperate(consistency).await;
-        // Most local reads name no revision, and need neither the clock nor the shard's revision.
+        // Fast path: most local reads require no minimum revision, so they need not read the clock
+        // or the shard's revision.
         if at_least == 0 && consistency == Consistency::Local {
             self.joined.check(&*self.backend, Some(shard))?;
             return Ok(within);

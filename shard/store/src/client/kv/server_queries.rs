@@ -1,4 +1,4 @@
-//! The queries that a server answers with many reads.
+//! Queries across organisations, which a server answers by combining many reads.
 
 use bytes::Bytes;
 use quorate_replicator::ShardKey;
@@ -10,8 +10,10 @@ use crate::envelope;
 use crate::kv::kind::{EXTENSIONS_IN_USE, NAMESPACES_OF_ORGS, SCAN_ORGS};
 use crate::kv::page::{NamespacePage, OrgPage};
 
-/// For servers: answers a query across organisations from `reads`, which checks the rights for
-/// each of them. Passes any other query on to `reads`.
+/// Answers a client's query on a server.
+///
+/// A query across organisations is split into single calls to `reads`, so that `reads` checks the
+/// client's rights for each call. Any other query is passed to `reads` unchanged.
 ///
 /// # Errors
 ///

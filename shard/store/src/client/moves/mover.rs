@@ -241,7 +241,8 @@ impl Mover<'_> {
         self.kv.session().backend().status()
     }
 
-    /// Checks that the namespace would be as safe in `to` as it is in `from`.
+    /// Checks that the move loses no replica: group `to` must exist, and every voter of `from` must
+    /// also vote in `to`.
     fn check_members(&self, status: &Status, from: GroupId, to: GroupId) -> Result<(), MoveError> {
         let refuse = |reason| Err(self.refused(to, reason));
         let group = |group: GroupId| status.groups.get(group.number() as usize);

@@ -76,7 +76,7 @@ struct Reordered {
     at: usize,
     /// The hash of its bytes after decoding.
     hash: u64,
-    /// The indexes that its items then have, if they can be told apart.
+    /// The indexes of its items after decoding, if the items can be distinguished.
     indexes: Vec<usize>,
 }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use crate::limits::{REQUEST_DEPTH_MAX, VALUE_DEPTH_MAX};
 use crate::state::panics::Panic;
 
-/// Why a value cannot be encoded. The text lacks a subject, which the caller puts in front.
+/// Why a value cannot be encoded.
+///
+/// Each message is the end of a sentence, such as "has more than 100 bytes". The caller puts the
+/// name of the value in front.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncodeError {
@@ -21,18 +24,18 @@ pub enum EncodeError {
     /// The type cannot decode its own encoding.
     #[error("cannot be decoded: {0}")]
     Undecodable(#[source] DecodeError),
-    /// The type decodes its own encoding to another value.
+    /// Decoding the encoded value returns a different value.
     #[error(
         "changes at `{path}` when it is decoded, so `Serialize` and `Deserialize` do not match"
     )]
     Changes {
-        /// The first part that differs.
+        /// The path of the first field that differs.
         path: String,
     },
-    /// Decoding would lose an extension type of MessagePack.
+    /// The value contains a MessagePack extension type, which decoding would turn into a list.
     #[error("has an extension type of MessagePack at `{path}`, which would become a list")]
     Extension {
-        /// The part that has the extension type.
+        /// The path of the field that has the extension type.
         path: String,
     },
 }
@@ -56,13 +59,15 @@ pub enum DecodeError {
         /// The limit.
         depth_max: usize,
     },
-    /// A request in the plain encoding has failed the check that precedes its decoding.
+    /// A request in the plain encoding is malformed or nested too deeply. This is checked before
+    /// the type decodes the request.
     #[error("it is malformed, or nested deeper than {REQUEST_DEPTH_MAX} levels")]
     MalformedRequest,
     /// A stored entry of a [`Map`](crate::state::Map) is not a key and a value.
     #[error("an entry is malformed")]
     MalformedEntry,
-    /// A number is in the place of a [`Map`](crate::state::Map), and refers to no stored map.
+    /// The encoding has a number where a [`Map`](crate::state::Map) is expected. Checkpoints refer
+    /// to stored maps by number, but no stored map has this one.
     #[error("expected a map, but found the number {number}")]
     NotAMap {
         /// The number.

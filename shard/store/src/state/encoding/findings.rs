@@ -23,8 +23,8 @@ impl Findings {
         !self.doubts.is_empty() || !self.extensions.is_empty() || self.has_negative_zero
     }
 
-    /// Returns whether a doubt or an extension lies after `offset`. Moving the bytes there would
-    /// invalidate its offset.
+    /// Returns whether a doubt or an extension is recorded after `offset`. Moving the bytes there
+    /// would invalidate its offset.
     pub(super) fn has_any_behind(&self, offset: usize) -> bool {
         self.doubts.last().map(|it| it.at).max(self.extensions.last().copied()) > Some(offset)
     }

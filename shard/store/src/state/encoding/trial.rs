@@ -115,7 +115,7 @@ impl Trial {
         blocks
     }
 
-    /// Like [`record`](Self::record), for items that only their bytes tell apart.
+    /// Like [`record`](Self::record), for items that can be distinguished only by their bytes.
     pub(super) fn record_twins(&mut self, indexes: &[Option<usize>]) {
         self.evidence.has_twins = true;
         if indexes.contains(&None) { self.begin(Stage::Done) } else { self.record(indexes) }

@@ -84,7 +84,8 @@ impl Writer {
         }
     }
 
-    /// Returns a writer that nests no deeper than a command may, so that any stack suffices.
+    /// Returns a writer with the lower nesting limit of commands, so that it is safe to use on a
+    /// thread with an ordinary stack.
     pub(crate) fn shallow(bytes_max: usize) -> Self {
         let mut writer =
             Self { depth: VALUE_DEPTH_MAX - REQUEST_DEPTH_MAX, ..Self::new(bytes_max) };

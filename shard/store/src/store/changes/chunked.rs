@@ -38,7 +38,7 @@ impl<T> Chunked<T> {
                 chunk.push_back(item);
                 self.chunks.push_back(chunk);
             }
-            // Most queues stay short, so the first chunk starts with room for one item.
+            // Most queues stay short, so the first chunk starts with capacity for one item.
             None => self.chunks = VecDeque::from([VecDeque::from([item])]),
         }
     }

@@ -1,4 +1,4 @@
-//! Eviction from the change lists of all shards, longest list first, to make room for data.
+//! Eviction from the change lists of all shards, longest list first, to free space for data.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeSet, BinaryHeap};
@@ -59,8 +59,8 @@ impl Histories {
         let mut longest: BinaryHeap<_> = self.shards.iter().map(length).collect();
         let mut freed = 0;
         while freed < wanted {
-            // Writes are refused if eviction cannot make room, but a restored checkpoint may exceed
-            // its own limit.
+            // Writes are refused if eviction cannot free enough space, but a restored checkpoint
+            // may exceed its own limit.
             let Some((before, Reverse(ByName(shard)))) = longest.pop() else { break };
             let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
             let (number, mark) = state.evict_change();

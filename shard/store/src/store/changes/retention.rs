@@ -94,8 +94,11 @@ impl Retention {
         }
     }
 
-    /// Loads the first version of the next runs with these `bytes` into the CPU's cache. With many
-    /// namespaces, each run has a single version, and dropping it waits for memory four times.
+    /// Prefetches the oldest version of each of the runs that are about to be dropped to free
+    /// `bytes`.
+    ///
+    /// With many namespaces, each run has a single version, and dropping it causes four cache
+    /// misses in a row. Prefetching lets the misses of several runs overlap.
     fn prefetch(&self, mut bytes: u64) {
         let mut runs = self.runs.iter().take_while(|(_, run_bytes)| {
             let is_wanted = bytes > 0;
@@ -104,7 +107,8 @@ impl Retention {
         });
         let shards: [_; PREFETCH_KEYS] = std::array::from_fn(|_| Some(&runs.next()?.0));
         shards.iter().flatten().for_each(|shard| shard.prefetch());
-        // A shard may occur twice, so waiting for its lock could deadlock with a waiting writer.
+        // Use `try_read`, because a shard may occur twice. A second read lock would deadlock if a
+        // writer were waiting between the two.
         let states = shards.map(|shard| shard?.state.try_read().ok());
         let versions = states.each_ref().map(|state| state.as_ref()?.retained.first());
         let rows = versions.map(|version| Some([version?.before.as_ref(), version?.after.row()]));

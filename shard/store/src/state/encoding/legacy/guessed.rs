@@ -96,8 +96,8 @@ impl Guesses {
     }
 }
 
-/// Returns whether a type is a hash table. To serde, a set is just a sequence, so only its name
-/// tells.
+/// Returns whether a type is a hash table. To serde, a set is just a sequence, so only the type's
+/// name reveals this.
 #[inline]
 pub(super) fn is_hash_table(name: &str) -> bool {
     let outer = name.split('<').next().unwrap_or_default();
