@@ -1,6 +1,7 @@
-//! A replication framework: propose a [`Frame`], get a [`Decision`], subscribe to accepted frames.
+//! Replicates the state of a Rust program across machines, with a choice of consensus protocols.
 //!
-//! A consensus protocol puts the frames in one order, and every node applies each of them once. The
+//! You propose a write to a [`Replicator`], get a [`Decision`], and subscribe to the accepted
+//! writes, which are called [`Frame`]s. Every node applies each frame once, in the same order. The
 //! key `driver.kind` of the [`Config`] selects the protocol, and the program stays the same:
 //!
 //! - `local`: one node, which survives crashes and power loss.

@@ -1,4 +1,4 @@
-//! Runs every `sh` block of the README and of the operating manual on loopback.
+//! Runs the `sh` blocks of the README and of the operator's pages on loopback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,15 +15,27 @@ use crate::common::process::{Process, free_addresses, through};
 use crate::common::writer::Observer;
 use crate::common::{TestDir, UNICODE};
 
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 10] = [
     include_str!("../../../README.md"),
-    include_str!("../../../docs/operating.md"),
-    include_str!("../../../docs/by-hand.md"),
+    include_str!("../../../docs/deploy.md"),
+    include_str!("../../../docs/membership.md"),
+    include_str!("../../../docs/certificates.md"),
+    include_str!("../../../docs/monitoring.md"),
     include_str!("../../../docs/consortium.md"),
     include_str!("../../../docs/backup.md"),
     include_str!("../../../docs/http.md"),
     include_str!("../../../docs/access.md"),
     include_str!("../../../docs/etcd.md"),
+];
+/// The blocks under these headings install software, or need programs that have no stand-in.
+const NOT_RUN: [&str; 7] = [
+    "Install the program",
+    "Container image",
+    "Compose",
+    "Kubernetes",
+    "Prometheus and Grafana",
+    "Trace a frame",
+    "OpenTelemetry",
 ];
 const STAND_INS: &str = include_str!("runbooks.sh");
 const HOSTS: usize = 5;
@@ -88,7 +100,6 @@ macro_rules! scenarios {
 scenarios! {
     quick_start_works: [
         Block("Quick start", 0),
-        Block("Performance", 0),
         Dev("The server", 0),
         Block("The server", 1),
     ],
@@ -128,23 +139,25 @@ scenarios! {
         Block("Set up nodes", 0),
         WRITE,
         Block("Renew a node's certificate", 0),
-        Block("Add a node", 1),
+        Block("Add a node by hand", 0),
         Members(&[1, 2, 3, 4]),
         Shell("ssh root@10.0.0.2 systemctl stop quorate@n2"),
-        Block("Replace a node", 0),
+        Block("Replace a node by hand", 0),
         Members(&[1, 3, 4, 5]),
         // The hardest case: the leader joined after the configuration of n3 was written.
         Shell("until quorate member transfer n4; do sleep 1; done"),
-        Block("Replace a node", 1),
+        Block("Replace a node by hand", 1),
         Members(&[1, 3, 4, 5]),
         READ,
     ],
     cluster_is_maintained_and_recovers_from_lost_quorum: [
         Block("Set up a cluster", 0),
         WRITE,
-        Block("Monitor", 0),
-        Block("Certificates", 0),
-        Block("Certificates", 1),
+        Block("Check a cluster", 0),
+        Block("Renew a client's certificate", 0),
+        Block("Create a token", 0),
+        Block("Revoke a client", 0),
+        Block("Replace the authority", 0),
         Block("Make a backup", 0),
         Block("Copy a stopped node", 0),
         Voters(3),
@@ -158,6 +171,14 @@ scenarios! {
         ON_FIRST_MACHINE,
         Block("Grow from one node", 0),
         Shell("export QUORATE_CONNECT=cluster/client/client.toml"),
+        Voters(3),
+        READ,
+    ],
+    node_with_an_emptied_disk_replaces_its_member: [
+        Block("Set up a cluster", 0),
+        WRITE,
+        Block("Replace a node", 0),
+        Shell("until quorate member list > list && ! grep '^n2 ' list; do sleep 1; done"),
         Voters(3),
         READ,
     ],
@@ -181,6 +202,7 @@ scenarios! {
     backup_is_restored_to_a_new_cluster: [
         WRITE,
         Shell("quorate backup /backup/shop"),
+        Shell("quorate init-cluster --founders 10.0.0.1:7410 --out cluster"),
         ON_FIRST_MACHINE,
         Block("Restore", 0),
         Block("Restore", 1),
@@ -242,11 +264,11 @@ scenarios! {
         READ,
     ],
     validators_and_their_keys_change: [
-        Block("Validators", 0),
+        Block("Set up validators", 0),
         WRITE,
         Block("Change validators", 0),
         Members(&[2, 3, 4, 5]),
-        Block("Change validators", 1),
+        Block("Change a validator's key", 0),
         Members(&[2, 3, 4, 5]),
         READ,
         Shell("quorate backup /backup/shop; unset QUORATE_CONNECT; quorate restore /backup/shop"),
@@ -293,7 +315,9 @@ fn blocks() -> BTreeMap<(&'static str, usize), &'static str> {
             if let Some(line) = prose.lines().rfind(|line| line.starts_with('#')) {
                 heading = line.trim_start_matches(['#', ' ']);
             }
-            if let Some(script) = code.strip_prefix("sh\n") {
+            if let Some(script) = code.strip_prefix("sh\n")
+                && !NOT_RUN.contains(&heading)
+            {
                 let index = blocks.keys().filter(|(other, _)| *other == heading).count();
                 blocks.insert((heading, index), script);
             }

@@ -7,7 +7,7 @@ quorate() { "$BINARY" --within 2m "$@"; }
 cargo() {
     case "$*" in
         # `.ci/run` runs the example.
-        "run --example replicate" | "test "* | "bench "* | "install "*) ;;
+        "run --example replicate" | "test "* | "install "*) ;;
         *) return 2 ;;
     esac
 }

@@ -34,7 +34,6 @@ const THIS_CLIENT: &str = "this client";
 /// # use quorate_replicator::{BulkOffer, BulkSink, Bytes, Channel, ClusterId};
 /// # use quorate_replicator::{Inbound, NodeId, PeerState, Transport};
 /// # use quorate_transport_quic::*;
-/// # use quorate_transport_quic::*;
 /// # #[derive(Debug)]
 /// # struct NoPeers;
 /// # #[async_trait::async_trait]
