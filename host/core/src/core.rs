@@ -56,7 +56,7 @@ use crate::integrity::{Condition, Event, FaultKind, Integrity, Stopped, digestin
 use crate::job::{Jobs, Work};
 use crate::log::progress::LogProgress;
 use crate::meter::Meter;
-use crate::panics::{CaughtPanic, catch_panic, panic_at};
+use crate::panics::{CaughtPanic, catch_panic, log_message, panic_at};
 use crate::peers::peer_set::MemberList;
 use crate::peers::request_tag::RequestTag;
 use crate::state::apply::{Applied, ApplyError, apply};
@@ -150,7 +150,8 @@ impl<C: Responders> HostCore<C> {
             trace_span!(target: "quorate::frame", parent: None, "turn", %node, %group).entered();
         // A panic in the state machine or the engine stops only this group, and fails its callers.
         let again = catch_panic(|| self.run(now, effects)).unwrap_or_else(|panic| {
-            let cause = panic_at(self.state.applied() + 1, &panic.message);
+            let index = self.state.applied() + 1;
+            let cause = panic_at(index, log_message(index, &panic.message));
             self.react(Event::Failed(FaultKind::Panic, cause), effects);
             false
         });

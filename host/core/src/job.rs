@@ -19,7 +19,7 @@ use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::database::{Stamp, install_export};
 use crate::integrity::FaultKind;
 use crate::job::rewind::Rewind;
-use crate::panics::{CaughtPanic, catch_panic, panic_at};
+use crate::panics::{CaughtPanic, catch_panic, log_message, panic_at};
 use crate::state::apply::{ApplyError, Unanswered};
 use crate::state::{GroupState, StateCheckpoint};
 
@@ -144,7 +144,10 @@ impl MachineJob {
             }
         });
         let panicked = |panic: CaughtPanic| {
-            Fault::Other(FaultKind::Panic, panic_at(index + 1, &panic.message))
+            Fault::Other(
+                FaultKind::Panic,
+                panic_at(index + 1, log_message(index + 1, &panic.message)),
+            )
         };
         match done.map_err(panicked).flatten() {
             Ok(done) => FinishedJob { state, done: Some(done), fault },

@@ -24,6 +24,14 @@ pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
         .map_err(|panic| CaughtPanic { message: panic_message(&*panic).to_owned() })
 }
 
+/// Logs the message of a panic at `index`, and returns the text that replaces it everywhere else.
+///
+/// The message can quote the data of any tenant, and by default every client may read the status.
+pub(crate) fn log_message(index: u64, message: &str) -> &'static str {
+    tracing::error!("the panic at index {index} says: {message:.500}");
+    "the node's log has the message"
+}
+
 /// Describes a panic that stopped a group before it had applied `index`.
 pub(crate) fn panic_at(index: u64, message: &str) -> String {
     format!(

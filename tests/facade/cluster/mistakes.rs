@@ -209,10 +209,9 @@ async fn panic_fails_its_caller_at_once_and_is_named_on_each_node() {
     tally(nodes::<2>(&cluster)[1]).propose(Command::Add(u64::MAX)).await.unwrap_err();
     assert!(began.elapsed() < Duration::from_secs(1));
     for node in cluster.nodes() {
-        assert_says(
-            problem(node, "group_halted").await,
-            &["tally", "acme/jobs", "g0/1/", "it overflows"],
-        );
+        assert_says(problem(node, "group_halted").await, &["tally", "acme/jobs", "g0/1/"]);
+        let status = format!("{:?}", node.status());
+        assert!(!status.contains("it overflows"), "every client may read: {status}");
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::legacy;
 use crate::log::progress::LogProgress;
-use crate::panics::panic_at;
+use crate::panics::{log_message, panic_at};
 use crate::state::skip::Skip;
 
 /// How many skipped steps a node remembers for members that were down at the time.
@@ -62,10 +62,11 @@ impl Integrity {
 
     pub(super) fn panicked(&mut self, panic: BatchPanic, replica: Replica<'_>) {
         let BatchPanic { index, message, culprit, protocol } = panic;
+        let message = log_message(index, &message);
         let Some((skip, culprit)) = culprit else {
-            return self.fail(FaultKind::Panic, panic_at(index, &message));
+            return self.fail(FaultKind::Panic, panic_at(index, message));
         };
-        let description = format!("{culprit} panics at {}: {message:.500}", skip.position);
+        let description = format!("{culprit} panics at {}: {message}", skip.position);
         let can_rewind = self.keeps_notes && replica.checkpoints.schedule.stores();
         if !can_rewind || legacy::lacks_skips(protocol) {
             self.culprit = Some(skip);

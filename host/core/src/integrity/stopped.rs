@@ -22,8 +22,8 @@ pub(crate) enum Stopped {
 }
 
 impl Stopped {
-    /// Returns the error for calls to a halted group. It omits the panic message, which may quote
-    /// the data of another tenant.
+    /// Returns the error for calls to a halted group. It does not name the step that panicked,
+    /// which may belong to another tenant.
     pub(super) fn halted(group: GroupId) -> Self {
         Self::Faulted(format!(
             "{group} has halted at a panic of the application; its status names the cause and the \

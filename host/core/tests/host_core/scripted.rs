@@ -528,7 +528,8 @@ fn engine_panic_stops_the_group_and_fails_pending_calls() {
     harness.turn();
     let (answered, answer) = harness.proposed.pop().expect("an answer");
     assert_eq!(answered, call);
-    assert!(answer.unwrap_err().to_string().contains("the script says so"));
+    let error = answer.unwrap_err().to_string();
+    assert!(error.contains("a panic at index") && !error.contains("the script says so"), "{error}");
     assert_eq!(harness.core.fault_kind(), Some(quorate_host_core::FaultKind::Panic));
 }
 

@@ -67,7 +67,8 @@ fn skip_a_command(driver: &str, size: u64, approvals: u64) {
     let failed = cluster.run(&TRAP);
     assert!(failed.code != 0 && failed.err.contains("halted"), "{failed:?}");
     let position = halted_at(&mut nodes);
-    let words = ["`bank`", "acme/accounts", &position, "the trap is sprung"];
+    nodes[0].first("the message", |line| line.contains("says: the trap is sprung").then_some(()));
+    let words = ["`bank`", "acme/accounts", &position, "log has the message"];
     cluster.run_until(&["status"], |status| {
         status.code != 0 && words.iter().all(|it| status.out.contains(it))
     });
