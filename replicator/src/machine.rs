@@ -273,8 +273,8 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
 
     /// Returns the access rules of the built-in store. Only a wrapper implements this.
     ///
-    /// With `None`, the node does not refuse revoked keys, and lets every client do everything
-    /// except write.
+    /// With `None`, the node ignores rules and revocations, and serves only the clients in
+    /// `cluster.admin`.
     fn access_rules(&self) -> Option<&dyn Any> {
         None
     }

@@ -57,6 +57,17 @@ fn prose_uses_the_vocabulary() {
     });
 }
 
+#[test]
+fn manual_uses_the_words_that_operators_search_for() {
+    let words = ["mend", "mends", "mended", "damage", "room", "consent"];
+    let found = violations(&root().join("docs"), &|line| {
+        // Names of settings, files and problems are in backticks, and keep their form.
+        let prose = line.split('`').step_by(2).collect::<String>().to_lowercase();
+        !prose.split_whitespace().any(|it| words.contains(&it.trim_matches(['.', ',', ';', '*'])))
+    });
+    assert!(found.is_empty(), "see STYLE.md:\n{}", found.join("\n"));
+}
+
 /// Returns whether a line of code compares a protocol version with a number, or names an old one.
 fn names_a_protocol_version(line: &str) -> bool {
     let line = line.replace("()", "");

@@ -67,7 +67,7 @@ pub(crate) fn init(arguments: &InitValidatorArgs, output: Output) -> Result<Exit
             format!(
                 "made {out} with the {scheme} key {key}\n\n\
              1. send only {card} to the holder of the cluster's authority, who runs one of:\n   \
-             {program} init-cluster --cards CARD,.. --signed-frames --out cluster\n   \
+             {program} init-cluster --cards CARD,.. --out cluster\n   \
              {program} init-node --card CARD --authority cluster\n\
              2. install the bundle that you get back:\n   \
              {program} validator install {bundle} --into {out}",

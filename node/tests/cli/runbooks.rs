@@ -27,8 +27,8 @@ const PAGES: [&str; 10] = [
     include_str!("../../../docs/access.md"),
     include_str!("../../../docs/etcd.md"),
 ];
-/// The blocks under these headings install software, or need programs that have no stand-in.
-const NOT_RUN: [&str; 7] = [
+/// The blocks under these headings install software, or need programs or data without a stand-in.
+const NOT_RUN: [&str; 12] = [
     "Install the program",
     "Container image",
     "Compose",
@@ -36,6 +36,11 @@ const NOT_RUN: [&str; 7] = [
     "Prometheus and Grafana",
     "Trace a frame",
     "OpenTelemetry",
+    "Audit",
+    "Prove a single write",
+    "Copy and cut over",
+    "From a snapshot file",
+    "The way back",
 ];
 const STAND_INS: &str = include_str!("runbooks.sh");
 const HOSTS: usize = 5;
@@ -56,7 +61,7 @@ enum Step {
     Dev(&'static str, usize),
     /// The same with `quorate etcd-gateway`.
     Gateway(&'static str, usize),
-    /// Runs the script for the row of the table in `consortium.md` that begins with these words.
+    /// Runs the script for the task in `consortium.md` whose heading begins with these words.
     Row(&'static str),
     /// Runs a check, or a step that the manual describes in prose.
     Shell(&'static str),
@@ -213,8 +218,8 @@ scenarios! {
         Shell("quorate backup /backup/survivor --local"),
     ],
     organisations_with_their_own_keys_found_and_change_a_cluster: [
-        Block("Found it", 0),
-        Block("Found it", 1),
+        Block("Create the cluster", 0),
+        Block("Create the cluster", 1),
         Shell("quorate --connect host1/state/n1/client/client.toml kv put a/b k v || test $? = 5"),
         WRITE,
         // No client approves but the operator of a node, whatever its name.
@@ -243,8 +248,8 @@ scenarios! {
         Shell("until grep \"n3's certificate is revoked\" host1/journal; do sleep 1; done"),
     ],
     consortium_with_rules_renews_rotates_and_is_restored: [
-        Block("Found it", 0),
-        Block("Found it", 1),
+        Block("Create the cluster", 0),
+        Block("Create the cluster", 1),
         Block("The first rules", 0),
         Shell("quorate --connect host2/state/n2/client/client.toml kv put app/greeting hello world"),
         Row("add a client"),
@@ -254,7 +259,7 @@ scenarios! {
         READ,
     ],
     validators_return_to_a_consortium_with_groups: [
-        Block("Found it", 0),
+        Block("Create the cluster", 0),
         Row("use several groups"),
         WRITE,
         Row("return with the old keys"),
@@ -288,12 +293,13 @@ fn every_block_belongs_to_a_scenario() {
 }
 
 #[test]
-fn every_row_of_the_consortium_belongs_to_a_scenario() {
-    let (_, table) =
-        PAGES.iter().find_map(|it| it.split_once("approvals.\n\n| to | do |\n")).unwrap();
-    for row in table.lines().skip(1).map_while(|line| line.strip_prefix("| ")) {
+fn every_task_of_the_consortium_belongs_to_a_scenario() {
+    let (_, rest) = PAGES.iter().find_map(|it| it.split_once("\n## Other tasks\n")).unwrap();
+    let (tasks, _) = rest.split_once("\n## ").unwrap();
+    for task in tasks.lines().filter_map(|it| it.strip_prefix("### ")).map(str::to_lowercase) {
+        let is_task = |name: &str| task.starts_with(&name.to_lowercase());
         let mut steps = SCENARIOS.iter().copied().flatten();
-        assert!(steps.any(|step| matches!(step, Row(name) if row.starts_with(name))), "{row}");
+        assert!(steps.any(|step| matches!(step, Row(name) if is_task(name))), "{task}");
     }
 }
 

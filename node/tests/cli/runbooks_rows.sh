@@ -1,4 +1,4 @@
-# The rows of the table in consortium.md. `runbooks.rs` puts these functions before each.
+# The "Other tasks" of consortium.md. `runbooks.rs` puts these functions before each.
 
 home() { echo host$1/state/n$1; }
 unit() { ssh host$2 systemctl $1 quorate@n$2; }

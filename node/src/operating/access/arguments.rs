@@ -107,7 +107,7 @@ pub(crate) enum PolicyCommand {
     },
     /// Complete an interrupted change: copy the policy of group 0 to all groups
     Sync,
-    /// Remove all rules, limits and keys, so that every principal may do everything
+    /// Remove all rules, limits and keys, so that cluster.admin decides who has rights
     Disable {
         /// The signing key of quorate-root, for data that was switched away from driver quorum
         #[arg(long, value_name = "FILE")]
