@@ -2,6 +2,9 @@
 //!
 //! Callers share one table with three tasks: one writes requests, one reads answers, and one fails
 //! the calls that are overdue. A call has no task or timer of its own.
+//!
+//! A *lane* is a long-lived stream from the client to a node. Calls are numbered as they are
+//! queued.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,13 +180,16 @@ impl Waiting {
         }
     }
 
-    /// Takes the next requests to write. Empty if none remain.
+    /// Takes the queued requests for one write, oldest first, until they reach `WRITE_BYTES`. The
+    /// result is empty if none remain.
     fn take(&self) -> Vec<Bytes> {
         let table = &mut *self.lock();
+        // This counts the answers since the last write, and a new write begins now.
         table.answered = 0;
         let mut bytes = 0;
         let mut messages = Vec::new();
         while table.next_to_write < table.next_number && bytes < WRITE_BYTES {
+            // A call that was cancelled or has timed out is no longer in the table.
             if let Some(call) = table.calls.get_mut(&table.next_to_write) {
                 let message = call.message.take().expect("a queued call has its request");
                 bytes += message.len();
@@ -252,6 +258,8 @@ impl Drop for Entry<'_> {
 struct End(Arc<Waiting>);
 
 impl Drop for End {
+    /// Marks the lane as ended, and fails every waiting call. The error says whether the node may
+    /// have received the request (`Lost`) or not (`NotSent`).
     fn drop(&mut self) {
         let mut table = self.0.lock();
         table.ended = true;

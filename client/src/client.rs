@@ -1,4 +1,8 @@
-//! The public client.
+//! The public client, which connects to a cluster and offers its store, locks and events.
+//!
+//! A *link* is the connection to one node. The *genesis* is the file that names the first
+//! validators of a Byzantine fault tolerant cluster; with it, the client verifies what nodes say. A
+//! *custom machine* is a state machine of the application instead of the built-in store.
 
 mod shared;
 
@@ -112,6 +116,8 @@ impl Client {
             );
             return Err(ClientError::config(file.display(), problem));
         }
+        // The principal is the client's name in the access rules. Its key proves that name to
+        // validators.
         let principal_key = signing_key::of_client(&config, &identity, genesis.as_ref())?;
         let principal = match identity.subject() {
             Subject::Client { name, .. } => name.to_string(),
@@ -119,6 +125,7 @@ impl Client {
         };
         let network = config.transport.dialler(identity, config.limits());
         let network = network.map_err(|error| ClientError::Identity(error.to_string()))?;
+        // A timeline identifies one history of the data; a restore begins a new one.
         // With a genesis, ignore the timelines that nodes report: the genesis already identifies
         // the history, and a Byzantine validator could report a false timeline.
         let timelines =
@@ -139,6 +146,8 @@ impl Client {
             }
         };
         let status = link.status();
+        // A genesis asks for proofs, so refuse a cluster whose driver does not expect lying
+        // members.
         // A client that confirms answers skips this check. Otherwise a single malicious node could
         // keep it from connecting.
         if genesis.is_some() && !config.confirm_answers && !status.members_may_lie() {
@@ -147,11 +156,14 @@ impl Client {
             return Err(ClientError::ProvesNothing { node: link.node, driver: status.driver });
         }
         let groups = links.groups().expect("a node is connected");
+        // `trust` verifies proofs that frames were decided. With `confirm_answers`, the client also
+        // links to all validators, and compares their answers.
         let trust = genesis.map(|genesis| Trust::new(genesis, config.known_changes.clone()));
         let trust = trust.map(|trust| Arc::new(trust.with_principal_key(principal_key)));
         let confirming = trust.as_ref().filter(|_| config.confirm_answers);
         let validators = confirming.map(|trust| Validators::start(&links, trust));
-        // Without enough validators, the client can still show the status.
+        // Ask the validators whether the state machine is a custom one. If too few answer, take the
+        // connected node's word, so that the client can still show the status.
         let agreed =
             OptionFuture::from(validators.as_ref().map(|it| it.has_custom_machine(deadline)));
         let has_custom_machine = agreed.await.flatten().unwrap_or(link.has_custom_machine);
@@ -171,16 +183,19 @@ impl Client {
         // such as changes of access rules, and refuse all others.
         let unmarked = has_custom_machine.then(|| remote(trust.clone(), false));
         let remote = remote(trust, has_custom_machine);
+        // Some node must prove the validator changes that the configuration lists.
         if let Err(problem) = remote.find_known_changes(config.connect_within).await {
             remote.links().close();
             network.close().await;
             return Err(ClientError::config("known_changes", problem.to_string()));
         }
+        // Build the services. A session numbers the frames of a writer, so that retries are safe.
         let of_kv = unmarked.unwrap_or_else(|| Arc::clone(&remote));
         let session = Session::new(Arc::clone(&of_kv) as _).map_err(ClientError::Random)?;
         let kv = Kv::with_reads(Arc::new(session), of_kv).known_as(&principal);
         let locks = Locks::new(kv.clone()).map_err(ClientError::Random)?;
         let event_store = EventStore::new(kv.clone());
+        // Commands for an application's database need a store handle that marks its frames.
         let mut database = None;
         if has_custom_machine {
             let session = Session::new(Arc::clone(&remote) as _).map_err(ClientError::Random)?;
@@ -196,7 +211,8 @@ impl Client {
         Ok(Self { network, shared, kv, event_store })
     }
 
-    /// Returns the replicator, which has the same contract as that of an embedded node.
+    /// Returns the replicator: the interface for proposing, subscribing and read barriers. It has
+    /// the same contract as that of a node embedded in the program.
     ///
     /// The client stays connected while the replicator exists. Its status describes the connected
     /// node.

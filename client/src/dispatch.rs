@@ -3,6 +3,9 @@
 //! The lane's task reads all requests that have arrived, starts them together, and sends all ready
 //! answers in one write. Linearizable gets that arrive together share one read barrier. Proposals
 //! that arrive together go to the backend as one [list](crate::proposal_list).
+//!
+//! A *lane* is a long-lived stream from a client. A call is *admitted* once it has reserved its
+//! *capacity*: memory from the node's budgets. A *job* is a future that answers one or more calls.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -70,9 +73,10 @@ pub(crate) enum LaneEnd {
     Lane(#[from] LaneError),
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// The node serves no calls in its current life-cycle stage.
+    /// The node serves no calls in its current phase of life, for example after its removal.
     #[error("{reason}")]
     NotAdmitted { reason: &'static str },
+    /// The memory budgets for requests stayed exhausted for too long.
     #[error("a call has waited for capacity beyond its deadline")]
     NoCapacity,
     #[error("the client does not read its answers")]
@@ -157,12 +161,16 @@ impl Dispatcher {
     }
 
     /// Runs calls concurrently, and answers them in completion order.
+    ///
+    /// `first` is the call that has already been read from the lane. Returns once the client has
+    /// stopped sending and all calls are answered.
     pub(crate) async fn serve(
         &self,
         first: Call,
         sender: &mut LaneSender,
         receiver: &mut LaneReceiver,
     ) -> Result<(), LaneEnd> {
+        // Remembers which signed batch headers this lane has sent, so that each is sent only once.
         let reported = proofs::Lane::default();
         let polls = self.client.as_ref().map(|client| LongPolls::new(&client.reads));
         let mut running = FuturesUnordered::new();
@@ -171,6 +179,7 @@ impl Dispatcher {
         // The last request read, while it waits for capacity. Admitted calls keep running, and free
         // capacity.
         let mut waiting = Some(Box::pin(self.admit(first)));
+        // The count includes `first`.
         let mut unanswered = 1;
         let mut open = true;
         while open || unanswered > 0 {
@@ -189,6 +198,7 @@ impl Dispatcher {
                         continue;
                     };
                     unanswered += 1;
+                    // Start the collected proposals if their list is full, or has another timeout.
                     if !list.accepts(call.within) {
                         running.extend(self.propose(&mut list));
                     }
@@ -202,6 +212,7 @@ impl Dispatcher {
                     };
                     (call, capacity)
                 }
+                // No further request is ready, so start the collected proposals and gets.
                 Some(client) = ready(&self.client), if !gets.is_empty() || !list.frames.is_empty() => {
                     running.extend(self.propose(&mut list));
                     // A get that is read later needs a later barrier.
@@ -210,10 +221,12 @@ impl Dispatcher {
                     }
                     continue;
                 }
+                // Collect the answers of all jobs that have finished, and send them together.
                 Some(finished) = running.next(), if !running.is_empty() => {
                     let mut next: Option<Finished<'_>> = Some(finished);
                     while let Some(mut finished) = next {
                         unanswered -= finished.calls();
+                        // A list answers its calls in parts, so queue the wait for the next part.
                         if let Finished::Listed(listed) = &mut finished {
                             let rest = listed.rest.take();
                             running.extend(rest.map(|it| it.next().map(Finished::Listed).boxed()));
@@ -228,6 +241,7 @@ impl Dispatcher {
                     continue;
                 }
             };
+            // Start the admitted call. A get that shares a barrier joins `gets` and has no job.
             if let Some(job) = self.plan(call, capacity, &mut gets, &reported, polls.as_ref()) {
                 running.push(job);
             }
@@ -239,6 +253,8 @@ impl Dispatcher {
     /// call, which the caller must admit separately.
     fn enlist(&self, call: Call, list: &mut ProposalList) -> Option<Call> {
         match (call.request, &self.client) {
+            // Lists are only for the built-in store, which has no database `queries`. The node must
+            // take writes now (`admits(true)`), and both memory budgets must cover the call.
             (Request::Propose(frame), Some(client))
                 if self.queries.is_none()
                     && self.life.stage().admits(true)
@@ -255,16 +271,19 @@ impl Dispatcher {
         }
     }
 
-    /// Empties `list`, and returns the job for its proposals.
+    /// Empties `list`, and returns the job for its proposals, or `None` if it had none.
     fn propose(&self, list: &mut ProposalList) -> Option<Job<'_>> {
         let (mut list, client) = (std::mem::take(list), self.client.as_ref()?);
         if list.frames.len() > 1 {
             return Some(list.propose(&*client.backend).map(Finished::Listed).boxed());
         }
+        // A single proposal does not need the bookkeeping of a list.
         let (frame, (number, _)) = (list.frames.pop()?, list.calls.all[0]);
         Some(Self::propose_one(client, (number, list.within), frame, list.calls.capacity))
     }
 
+    /// Returns the job that proposes `frame` for the call `number`, with the timeout `within`. The
+    /// job holds the call's reserved memory, `capacity`, until the decision.
     fn propose_one(
         client: &Authorizer,
         (number, within): (u64, Duration),
@@ -414,7 +433,8 @@ impl Dispatcher {
         Finished::Separate(join_all(separately).await)
     }
 
-    /// Adds the answers of a job to `answers`, and sends each write that fills.
+    /// Appends the answers of a finished job to the buffer `answers`. Sends the buffer whenever it
+    /// has enough for a full write; the caller sends the rest.
     async fn answer(
         &self,
         finished: Finished<'_>,
@@ -431,8 +451,10 @@ impl Dispatcher {
                     }
                 }
             }
+            // These gets could not share a read barrier after all, and ran one by one.
             Finished::Separate(separate) => answers.extend(separate.concat()),
             Finished::Encoded(messages) => answers.extend(messages),
+            // The shared read barrier has ended, so each get can read its key now.
             Finished::Barrier(reads, gets, barrier) => {
                 for get in gets {
                     answers.push(get.number, &reads.get_after(&barrier, &get.shard, &get.key));
@@ -467,6 +489,10 @@ impl Dispatcher {
     }
 
     /// Executes one call, and returns the messages of its answer.
+    ///
+    /// `number` identifies the call on its lane, and `within` is its timeout. `_capacity` keeps the
+    /// call's memory reserved until it returns. `lane` knows which *heights* the client already
+    /// has: the signed batch headers to which the proofs of accepted frames refer.
     async fn call(
         &self,
         number: u64,
@@ -476,6 +502,8 @@ impl Dispatcher {
         lane: &proofs::Lane,
     ) -> Vec<Bytes> {
         let Self { backend, client, proofs, .. } = self;
+        // A node without an authorizer (`client`) runs a custom state machine. Refuse a proposal
+        // that is meant for the other kind of state machine.
         let request = match custom_machine::admit(request, client.is_none()) {
             Ok(request) => request,
             Err(refusal) => return protocol::answer(number, &Err::<(), _>(refusal)),
@@ -489,6 +517,7 @@ impl Dispatcher {
             }
             Request::ProposeProven(frame) => {
                 let mut answer = backend.propose(frame, within).await;
+                // Attach a proof to the decision if it is an accept. An error gives an empty slice.
                 let accepted = answer.as_mut().map(std::slice::from_mut).unwrap_or_default();
                 let batches = proofs.add(accepted).await;
                 // No await from here on: a height must be sent before other answers that need it.
@@ -545,6 +574,9 @@ impl Dispatcher {
     }
 
     /// Executes a read of the replicated state, with the rights of the client.
+    ///
+    /// Returns the encoded answer to the call `number`, whose timeout is `within`. A node with a
+    /// custom state machine has no `client`, and refuses all reads except database queries.
     async fn read_state(&self, number: u64, within: Duration, request: Request) -> Vec<Bytes> {
         let client = &self.client;
         let reads = || {
@@ -602,7 +634,8 @@ impl Dispatcher {
         }
     }
 
-    /// Executes an admin request.
+    /// Executes an admin request with the timeout `within`, and returns the encoded answer to the
+    /// call `number`.
     async fn administer(&self, number: u64, within: Duration, request: Request) -> Vec<Bytes> {
         let backend = &self.backend;
         match request {
@@ -637,10 +670,11 @@ impl Dispatcher {
         }
     }
 
-    /// Answers a question about this node.
+    /// Returns the encoded answer to the call `number`, which asks a question about this node.
     fn report(&self, number: u64, request: &Request) -> Vec<Bytes> {
         let Self { backend, client, .. } = self;
         match request {
+            // Asks whether only listed operators may change the members.
             Request::HasOperators => protocol::answer(number, &self.operator.is_required()),
             Request::ProtocolVersions => {
                 let groups = backend.status().groups;
@@ -654,6 +688,7 @@ impl Dispatcher {
                 protocol::answer(number, &data)
             }
             Request::Problems => {
+                // A client without the right to monitor gets an empty list.
                 let may_monitor =
                     client.as_ref().is_none_or(|client| client.check_monitor().is_ok());
                 let source = self.problems.as_deref().filter(|_| may_monitor);

@@ -1,4 +1,7 @@
 //! Lanes on which a node streams messages after one request.
+//!
+//! A *lane* is a long-lived stream between the client and a node. Such a *feed* carries the node's
+//! status notices, a subscription or a backup.
 
 use std::time::Duration;
 
@@ -21,6 +24,7 @@ pub(crate) enum FeedError {
     Ended,
     #[error(transparent)]
     Malformed(#[from] Malformed),
+    /// The node sent a signed batch header, which belongs only on a lane for calls.
     #[error("received a batch proof that was not requested")]
     UnrequestedProof,
     /// The node has not confirmed a subscription.
@@ -59,12 +63,13 @@ impl Feed {
         Ok(self.sender.send(vec![message]).await?)
     }
 
-    /// Receives the node's next message. Cancel safe.
+    /// Receives the node's next message, which may arrive in several parts. Cancel safe.
     pub(crate) async fn next<T: DeserializeOwned>(&mut self) -> Result<T, FeedError> {
         loop {
             let message = self.receiver.next().await?.ok_or(FeedError::Ended)?;
             match self.parts.push(message)? {
                 Received::Answer(_, body) => return Ok(protocol::decode(&body)?),
+                // A height is the signed header of a batch. Only proposals ask for one.
                 Received::Height(_) => return Err(FeedError::UnrequestedProof),
                 Received::Part => {}
             }

@@ -1,4 +1,7 @@
 //! The nodes that a client dials: those of its configuration, and those that it learns.
+//!
+//! A *seed* is a configured address without a node id. A client with seeds learns the members from
+//! the node that it reaches. A *link* is the connection to one node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +50,8 @@ impl KnownNodes {
         } else if !nodes.is_empty() {
             return;
         }
-        // This address works, also if it is that of a tunnel.
+        // Prefer the dialled address to the one that the node reports: it is known to work, even if
+        // it leads through a tunnel.
         nodes.insert(link.node, link.address.clone());
     }
 }

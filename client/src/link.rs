@@ -1,4 +1,7 @@
-//! A connection to one node.
+//! A link: the client's connection to one node.
+//!
+//! A link has several *lanes*, which are long-lived streams. On one lane the node sends *notices*:
+//! its status, its events and the members' addresses. The others carry calls.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -52,6 +55,9 @@ impl Link {
     /// Connects to `address`, which must belong to `expected`, if any. Forwards the node's events
     /// to `events`.
     ///
+    /// Returns once the node has sent its status. `stated` caches the driver's name and
+    /// capabilities (such as the faults that it tolerates) for all links of the client.
+    ///
     /// # Errors
     ///
     /// The connection fails, or another node answers.
@@ -77,6 +83,7 @@ impl Link {
         let mut tasks = JoinSet::new();
         let lane = async || link.open_lane().await.map_err(|cause| LinkError::Lane { node, cause });
         let calls = Calls::start(lane().await?, &mut tasks);
+        // Large answers get a lane of their own, so that they do not delay small ones.
         let pages = Calls::start(lane().await?, &mut tasks);
         let mut notices = Feed::open(lane().await?, &Request::Watch).await?;
         // Request the capabilities before the first status arrives, which saves a round trip.
@@ -86,6 +93,8 @@ impl Link {
             }
             _ => None,
         };
+        // Read notices up to the first status. The timeline, which identifies the history of the
+        // data since the last restore, comes separately and is merged into each status.
         let (mut timeline, mut has_custom_machine) = (None, false);
         let mut status = loop {
             match notices.next().await? {
@@ -100,6 +109,7 @@ impl Link {
             link.close();
             return Err(LinkError::TooOld { node, version: status.version });
         }
+        // Use the cached capabilities, unless this node runs another driver.
         let capabilities = match stated.get() {
             Some((driver, known)) if *driver == status.driver => *known,
             _ => {
@@ -110,6 +120,7 @@ impl Link {
         };
         status.capabilities = capabilities;
         let (updates, status) = watch::channel(status);
+        // Keep the status and the addresses current, and forward the events.
         tasks.spawn(async move {
             loop {
                 match notices.next().await {
@@ -128,6 +139,8 @@ impl Link {
                 }
             }
         });
+        // The link is lost when its connection or any of its tasks ends. Then stop the rest, and
+        // publish the reason in `lost`.
         let (ended, lost) = watch::channel(None);
         let connection = link.clone();
         tokio::spawn(async move {

@@ -1,4 +1,5 @@
-//! Selects the node for calls: stays connected, follows the leader, and fails over.
+//! Selects the node for calls: stays connected, follows the leader, and fails over. A *link* is a
+//! connection to one node. Calls use the *main link*; some tasks open additional ones.
 //!
 //! ```text
 //!   connecting --one answers--> linked --lost, left--> connecting (another node first)
@@ -178,8 +179,10 @@ impl Links {
         Ok(link)
     }
 
-    /// Opens an additional link. Unlike with `open_secondary`, it stays open while its node has no
-    /// quorum.
+    /// Opens a link to `node` in addition to the main link.
+    ///
+    /// The link stays open even while its node has no quorum. `open_secondary` differs only in that
+    /// it closes the link when the node stops serving.
     pub(crate) async fn open_lasting(&self, node: NodeId) -> Result<Arc<Link>, LinkError> {
         self.without_events().one(node).await
     }
@@ -615,6 +618,8 @@ impl Dialler {
         self.open(Some(node), address).await
     }
 
+    /// Opens a link to `address` within `OPEN_TIMEOUT`, and checks that the node's status fits what
+    /// the client knows about the cluster. `node` is the id expected there, if known.
     async fn open(self, node: Option<NodeId>, address: String) -> Result<Arc<Link>, LinkError> {
         let opened = Link::open(&self.network, node, &address, self.events.clone(), &self.stated);
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await;

@@ -1,7 +1,10 @@
-//! Batches the proposals that arrive together on a lane.
+//! Batches the proposals that arrive together on a lane (a long-lived stream from a client).
 //!
 //! The whole list reserves memory from the budgets and calls the backend once, which costs less
 //! than doing so for each proposal.
+//!
+//! There are two memory *budgets*: one for all clients, and one for the account of each principal
+//! (client name). A *share* is an amount reserved from a budget.
 
 use std::time::Duration;
 
@@ -17,7 +20,8 @@ const BYTES_MAX: usize = 256 << 10;
 pub(crate) type Capacity = (Share, Share);
 
 /// Returns how much to charge to an account for `calls` calls with a total size of `bytes`. The
-/// bytes count twice, because the node copies each frame to add the principal's name.
+/// bytes count twice, because the node copies each frame to add the principal's name. Each
+/// call adds 1 KiB for its fixed overhead.
 pub(crate) const fn weight(calls: usize, bytes: usize) -> usize {
     2 * bytes + 1024 * calls
 }
@@ -26,6 +30,7 @@ pub(crate) const fn weight(calls: usize, bytes: usize) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct ProposalList {
     pub(crate) frames: Vec<Frame>,
+    /// The timeout of each proposal.
     pub(crate) within: Duration,
     pub(crate) calls: ListedCalls,
 }
@@ -35,19 +40,24 @@ pub(crate) struct ProposalList {
 pub(crate) struct ListedCalls {
     /// The call number and the size in bytes of each call, indexed like the frames.
     pub(crate) all: Vec<(u64, usize)>,
-    /// How many calls have no answer yet. `bytes` is their total size.
+    /// How many calls have no answer yet.
     unanswered: usize,
+    /// The total size of the unanswered calls.
     bytes: usize,
+    /// The memory reserved for the unanswered calls.
     pub(crate) capacity: Capacity,
 }
 
 impl ProposalList {
-    /// Returns whether a call with this timeout can join the list.
+    /// Returns whether a call with the timeout `within` can join the list: the list must be empty,
+    /// or have the same timeout and not be full.
     pub(crate) fn accepts(&self, within: Duration) -> bool {
         self.frames.is_empty() || self.within == within && self.calls.bytes < BYTES_MAX
     }
 
     /// Reserves capacity for one more call of this size. Returns `false` if the call must wait.
+    ///
+    /// `common` is the budget of all clients, and `own` that of the principal's account.
     pub(crate) fn try_cover(&mut self, bytes: usize, common: &Budget, own: &Budget) -> bool {
         let (calls, bytes) = (self.calls.unanswered + 1, self.calls.bytes + bytes);
         let capacity = &mut self.calls.capacity;
@@ -71,6 +81,7 @@ impl ProposalList {
     /// Proposes the frames, and waits for the first answers.
     pub(crate) async fn propose(self, backend: &dyn Backend) -> Answered<'_> {
         let Self { frames, within, mut calls } = self;
+        // No more calls can join, so give back what `try_cover` reserved by rounding up.
         calls.release();
         RunningList { calls, results: backend.propose_each(frames, within) }.next().await
     }
@@ -87,6 +98,7 @@ impl ListedCalls {
 /// A list that has been passed to the backend, and still has unanswered calls.
 pub(crate) struct RunningList<'a> {
     calls: ListedCalls,
+    /// Yields the results that are ready, each with the index of its frame in the list.
     results: Proposals<'a>,
 }
 
@@ -99,6 +111,7 @@ pub(crate) struct Answered<'a> {
 }
 
 impl<'a> RunningList<'a> {
+    /// Waits until more proposals have a result, and gives back the memory reserved for them.
     pub(crate) async fn next(mut self) -> Answered<'a> {
         let results = self.results.next().await.expect("each frame gets a result");
         let calls = &mut self.calls;

@@ -1,4 +1,4 @@
-//! The protocol between a client and a node on a lane. Header fields are little-endian.
+//! The protocol between a client and a node on a lane (a stream). Header fields are little-endian.
 //!
 //! ```text
 //!   request:  number u64 | within u32, ms | Request, MessagePack
@@ -75,7 +75,7 @@ pub(crate) const WITH_NEW_NOTICES: Duration = Duration::from_millis(1);
 /// Upper bound of a call's timeout on the node.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A client request.
+/// A client request. A frame is one write, and a `shard` is the name of a namespace.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Starts a stream of [`Notice`]s with the node's status and events.
@@ -88,12 +88,15 @@ pub(crate) enum Request {
     },
     /// Acknowledges one [`SubscriptionMessage::Batch`], so that the node may send another.
     Taken,
+    /// Proposes a frame, and waits for its decision.
     Propose(Frame),
     ProposeMany(Vec<Frame>),
+    /// Asks for the decision of a frame that was proposed earlier.
     Decision {
         shard: ShardKey,
         id: FrameId,
     },
+    /// Waits until the node has applied enough of the log for a read with the consistency `level`.
     Barrier {
         shard: ShardKey,
         level: Consistency,
@@ -108,6 +111,7 @@ pub(crate) enum Request {
         scan: Scan,
         options: ReadOptions,
     },
+    /// Lists at most `max` changes of the keys with `prefix`, starting from the revision `from`.
     Changes {
         shard: ShardKey,
         from: u64,
@@ -115,6 +119,7 @@ pub(crate) enum Request {
         max: u64,
         options: ReadOptions,
     },
+    /// Lists organisations: the first parts of the namespace names `ORG/NAME`.
     Orgs {
         after: Option<String>,
         max: u64,
@@ -126,12 +131,14 @@ pub(crate) enum Request {
         max: u64,
         options: OrgReadOptions,
     },
+    /// Scans the keys in all namespaces of an organisation.
     ScanOrg {
         org: String,
         scan: Scan,
         options: OrgReadOptions,
     },
     ChangeMembers(MemberChange),
+    /// Transfers the leadership of a group.
     Transfer {
         group: GroupId,
         to: NodeId,
@@ -157,6 +164,7 @@ pub(crate) enum Request {
     MemberData,
     /// Requests the problems of the node.
     Problems,
+    /// Makes the node start an election.
     Campaign {
         group: GroupId,
     },
@@ -180,6 +188,7 @@ pub(crate) enum Request {
         query: Bytes,
         options: ReadOptions,
     },
+    /// Makes the members of a group check that their states are equal.
     CompareState {
         group: GroupId,
     },
@@ -190,6 +199,7 @@ pub(crate) enum Request {
         scope: Scope,
         from: Cursor,
     },
+    /// Requests the id of the history in which subscribers' cursors are valid.
     HistoryId,
     /// Requests the capabilities of the driver.
     Capabilities,

@@ -1,6 +1,9 @@
 //! The `Backend` implementation that calls remote nodes.
 //!
 //! Every call allocates and copies its future. Rare or slow steps are boxed to keep that small.
+//!
+//! A *link* is the connection to one node. `trust` verifies the nodes' proofs, if the cluster has
+//! signing validators. `validators` is set if the client also sends each call to all of them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -100,8 +103,10 @@ impl CallError {
 /// Why no node has proved the validator changes that the setting `known_changes` lists.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KnownChangesError {
+    /// The client has reached no node.
     #[error(transparent)]
     NoLink(#[from] NoLink),
+    /// The last node that the client asked has failed to prove the changes.
     #[error(transparent)]
     Unproved(#[from] ChangesError),
 }
@@ -187,7 +192,8 @@ impl Remote {
         self.longer_history.lock()
     }
 
-    /// Finds a node that can prove the configured `known_changes`.
+    /// Finds a node that can prove the validator changes in the setting `known_changes`. This
+    /// ensures that a node cannot hide those changes, and pass off former validators as current.
     ///
     /// # Errors
     ///
@@ -197,6 +203,7 @@ impl Remote {
         within: Duration,
     ) -> Result<(), KnownChangesError> {
         let Some(trust) = &self.trust else { return Ok(()) };
+        // The links to all validators may have fetched the changes already.
         if self.validators.is_some() && trust.has_known_changes() {
             return Ok(());
         }
@@ -206,10 +213,11 @@ impl Remote {
             let link = self.links.current(deadline).await?;
             match trust.knows_changes(&link, within).await {
                 Ok(()) => return Ok(()),
+                // Give up when a node fails for the second time, or at the deadline.
                 Err(problem) if !asked.insert(link.node) || Instant::now() >= deadline => {
                     return Err(problem.into());
                 }
-                // The node may be malicious, or lagging.
+                // The node may be malicious, or lagging, so move to another one.
                 Err(_) => self.links.leave(&link).await,
             }
         }
@@ -718,13 +726,15 @@ impl Backend for Remote {
         self
     }
 
+    /// Returns why the built-in store refused the operation of an accepted frame, if it did.
     fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
-        // Only the built-in store's replies can be decoded; a custom state machine has its own
-        // format.
+        // `marks_proposals` means that the frames go to a custom state machine. Its replies have
+        // their own format, which the client cannot decode.
         if self.marks_proposals { None } else { Outcome::of(frame, reply).refusal() }
     }
 
-    /// Retries early only if the connected node is not known to be the leader.
+    /// Returns how long a session waits for a decision before it first retries a frame. That is
+    /// less than the call's timeout, `within`, only if the connected node may be a follower.
     ///
     /// A follower may be unable to forward to its leader. The client [switches
     /// nodes](Self::leave_forwarder) only after a timeout, so the call needs time for several
@@ -734,10 +744,12 @@ impl Backend for Remote {
         let leads = |link: Arc<Link>| link.leader(self.group(shard)) == Some(link.node);
         match self.validators.is_some() || self.links.linked().is_some_and(leads) {
             true => within,
+            // Each further try waits twice as long, so a quarter leaves time for two more.
             false => (within / 4).max(FIRST_TRY_MIN).min(within),
         }
     }
 
+    /// Reads tokio's clock, which tests can pause.
     fn now(&self) -> std::time::Instant {
         Instant::now().into_std()
     }
@@ -745,8 +757,10 @@ impl Backend for Remote {
 
 #[async_trait]
 impl Admin for Remote {
+    /// Lets the nodes delete the frames up to `cursor`, which they keep for subscribers.
     async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
         let mut call = Call::new(within);
+        // An old node closes the stream on this request, so check its protocol versions first.
         // Ignore an error here: if the node does not answer, the release request below reports it.
         if let Ok((versions, _)) = self.ask::<Vec<_>>(&mut call, &Request::ProtocolVersions).await
             && crate::legacy::may_not_know_release(&versions)
@@ -792,6 +806,7 @@ impl Admin for Remote {
         backup::begin(&self.links, request, within).await
     }
 
+    /// Asks the nodes for the id of the history in which subscribers' cursors are valid.
     async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
         crate::history_id::of_cluster(&self.links, within).await
     }
@@ -820,7 +835,9 @@ impl Admin for Remote {
         }))
     }
 
-    /// Returns the connected node's answer unverified. `quorate-certificate` can verify it.
+    /// Returns the batches after the index `after` that changed the members of `group`.
+    ///
+    /// The connected node's answer is not verified. `quorate-certificate` can verify it.
     async fn member_batches(
         &self,
         group: GroupId,

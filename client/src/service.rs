@@ -1,4 +1,8 @@
 //! The node's side: serves client requests.
+//!
+//! A *lane* is a long-lived stream from a client; its first request determines its use. The node's
+//! *stage* is its phase of life, such as catching up or serving, and decides which requests it
+//! *admits*. A *custom state machine* is the application's own, instead of the built-in store.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -113,6 +117,7 @@ impl Service {
     /// Enforces `rules` for a custom state machine, whose clients otherwise have full access.
     #[must_use]
     pub fn default_rules(mut self, rules: DefaultRules) -> Self {
+        // The access checks read their rules from a store, so build an empty store to hold them.
         let (_, guard) = Shards::builder().build();
         guard.set_default_rules(rules);
         self.guard = Some(guard);
@@ -156,7 +161,10 @@ impl Service {
         self
     }
 
-    /// Returns the first call of a lane that the node's stage admits, and refuses the others.
+    /// Reads requests until the node's stage admits one, and returns that one. Returns `None` if
+    /// the client ends the lane first.
+    ///
+    /// Until then, this answers or refuses each request itself, or holds it until the node serves.
     async fn first_call(
         &self,
         sender: &mut LaneSender,
@@ -171,11 +179,15 @@ impl Service {
                     protocol::answer(call.number, stated)
                 }
                 Request::HasOperators => protocol::answer(call.number, &!self.operators.is_empty()),
+                // The usual case: the node serves at least reads (`false` means "not a write").
                 _ if self.life.stage().admits(false) => return Ok(Some(call)),
+                // The node does not serve yet, or no longer. A client may still watch its status.
                 Request::Watch => return Ok(Some(call)),
                 Request::ProtocolVersions | Request::MemberData | Request::Problems => {
+                    // Answer with an empty list.
                     protocol::answer(call.number, &[(); 0])
                 }
+                // Wait for half the timeout at most, so that a refusal reaches the client in time.
                 Request::ChangeMembers(_)
                 | Request::Transfer { .. }
                 | Request::Campaign { .. }
@@ -186,6 +198,7 @@ impl Service {
                         protocol::answer(call.number, &Err::<(), _>(AdminError::Refused { reason }))
                     }
                 },
+                // A local read expects a quick answer, so it waits only briefly.
                 Request::Get { options, .. }
                 | Request::Scan { options, .. }
                 | Request::Query { options, .. }
@@ -215,7 +228,8 @@ impl Service {
                     let problem = format!("{node}: {reason}; try again or ask another node");
                     protocol::answer(call.number, &Err::<(), _>(BackupSourceError::new(problem)))
                 }
-                // The status sends the client to another node, where it repeats the call.
+                // Hold any other request. The client sees from the status that this node does not
+                // serve, and repeats the call on another node.
                 _ => {
                     return match self.admit(Duration::MAX).await {
                         Ok(()) => Ok(Some(call)),
@@ -285,6 +299,7 @@ impl Service {
     async fn refuse_old_client(&self, sender: &mut LaneSender) -> Result<(), LaneEnd> {
         let mut status = self.public_status();
         let reason = format!("this node runs quorate {}; upgrade the client", status.version);
+        // An old client knows only the groups that the cluster was created with.
         status.groups.truncate(status.home_groups().len());
         (status.added_groups, status.health) = (0, Health::Waiting { reason });
         sender
@@ -371,14 +386,18 @@ impl Clients for Service {
 }
 
 impl Service {
+    /// Serves one lane until it ends, with the rights of `client`. The first request decides
+    /// whether the lane carries status notices, a subscription, a backup or calls.
     async fn serve_lane(&self, client: &ClientName, lane: Lane) {
         let authorize = |shards| {
             let (backend, staleness) = (Arc::clone(&self.backend), self.access_staleness_max);
             Authorizer::new(backend, shards, client.as_str(), staleness)
         };
+        // An authorizer enforces the access rules. Those of the built-in store are in `shards`.
         let authorizer = self.shards.as_ref().map(authorize);
-        // An authorizer would add the principal's name to each payload. An administrator gets none,
-        // because its payloads must reach a custom state machine unchanged.
+        // A custom state machine has at most the node's default rules, in `guard`. Their
+        // administrators get no authorizer: it would add the client's name to each payload, and
+        // their payloads must reach the state machine unchanged.
         let is_restricted = |guard: &&Shards| {
             guard.default_rules().is_some_and(|rules| !rules.is_administrator(client.as_str()))
         };
@@ -387,9 +406,12 @@ impl Service {
             Some(authorizer) => Arc::clone(&authorizer.backend) as _,
             None => Arc::clone(&self.backend),
         };
+        // Determines whether this client may change the members.
         let operator = Operator::of(&lane, &self.operators, &self.backend);
         let (mut sender, mut receiver) = lane.split();
         let served = match self.first_call(&mut sender, &mut receiver).await {
+            // In a `Watch`, the call number and the timeout are feature flags. A client that does
+            // not set both is too old.
             Ok(Some(Call {
                 number: protocol::WITH_ADDED_GROUPS,
                 request: Request::Watch,
@@ -427,6 +449,7 @@ impl Service {
                 backup::serve(&*backend, request, within, &mut sender).await
             }
             Ok(Some(call)) => {
+                // All lanes share one memory budget for requests. The first lane creates it.
                 let tally = self.shards.as_ref().map(|it| &it.accountant::<Accounts>().tally);
                 let capacity =
                     self.capacity.get_or_init(|| Budget::common(self.request_bytes_total, tally));
@@ -437,6 +460,7 @@ impl Service {
                     proofs,
                     capacity,
                     self.problems.clone(),
+                    // A client that the default rules restrict may not query the database.
                     self.queries.clone().filter(|_| restricted.is_none()),
                     (self.life.clone(), operator),
                 );
@@ -545,6 +569,8 @@ impl FrameSender {
 
 #[async_trait]
 impl Handler for FrameSender {
+    /// Sends a batch of a subscription to the client, with the state machine's reply to each frame
+    /// if `replies` has them.
     async fn handle_with_cursor(
         &self,
         batch: &[Accepted],

@@ -1,4 +1,7 @@
 //! The file with the key that proves a principal's name to validators.
+//!
+//! A principal is a client's name in the access rules. Validators do not trust the node that
+//! received a write, so the client proves its name with this key.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -32,15 +35,18 @@ pub fn read_signing_key(path: &Path, principal: &str) -> Result<PrincipalKey, Cl
 enum KeyFileError {
     #[error(transparent)]
     Io(#[from] io::Error),
+    /// The file's permissions let other users of the computer access the private key.
     #[error("other users can access it (mode {mode:04o}); {}", key_file::ADVICE)]
     Exposed { mode: u32 },
     #[error("expected a key from `quorate access keygen`")]
     NoKey,
 }
 
+/// Reads the private key from `path`. Refuses a file that other users can access.
 fn read(path: &Path) -> Result<SigningKey, KeyFileError> {
     let file = File::open(path)?;
     let metadata = file.metadata()?;
+    // Skip this check for a directory: the read below fails with a more useful error.
     if let Some(mode) = key_file::exposed_mode(&metadata).filter(|_| !metadata.is_dir()) {
         return Err(KeyFileError::Exposed { mode });
     }

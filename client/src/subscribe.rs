@@ -1,4 +1,8 @@
 //! Client subscriptions, which resume at their cursor after a failover.
+//!
+//! A subscription passes accepted frames (writes) to a handler, and its *cursor* records how far it
+//! has come. A cursor is valid only in one history of the data, which the *history id* identifies.
+//! A *link* is the connection to one node.
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
@@ -47,8 +51,8 @@ struct Wanted {
     needs_void_marks: bool,
 }
 
-/// Starts a subscription, which then runs in its own task. `group` is the only group of `scope`,
-/// unless that spans all.
+/// Starts a subscription to the namespaces in `scope`, which then runs in its own task. `group` is
+/// the consensus group of those namespaces, or `None` if the scope spans all groups.
 pub(crate) async fn subscribe(
     links: Arc<Links>,
     scope: Scope,
@@ -62,6 +66,8 @@ pub(crate) async fn subscribe(
         needs_void_marks: handler.needs_void_marks(),
     };
     let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
+    // Try nodes until one starts the stream. From `begin`, the outer error is a connection failure,
+    // and the inner one is the node's refusal. `leave` moves the client to another node.
     let mut first = loop {
         let link = links.current(deadline).await.map_err(|no_link| match no_link {
             NoLink::Closed => SubscribeError::Closed,
@@ -86,6 +92,7 @@ pub(crate) async fn subscribe(
     let control = Arc::new(Control::new(group, first.cursor.clone()));
     let runner =
         Runner { links, wanted, history: OnceLock::new(), handler, control: Arc::clone(&control) };
+    // Record the history id, to notice later if a node has another history.
     runner.learn_history(&mut first).await;
     tokio::spawn(runner.run(first));
     Ok(Subscription::new(control))
@@ -150,6 +157,8 @@ fn is_node_specific(error: &SubscribeError) -> bool {
     }
 }
 
+/// Asks the node of `link` for its history id. Fails early for data of an old release, which has no
+/// such id.
 async fn history_of(link: &Link) -> Result<HistoryId, ReadError> {
     let deadline = Instant::now() + HISTORY_TIMEOUT;
     if crate::legacy::is_old_copy(link, deadline).await {
@@ -281,6 +290,8 @@ struct Runner {
 }
 
 impl Runner {
+    /// Passes frames to the handler until the subscription fails or is cancelled, or the client
+    /// closes. Then publishes why it has ended. `first` is the stream that is already open.
     async fn run(self, first: FrameReceiver) {
         let mut cancelled = self.control.cancelled.subscribe();
         let end = tokio::select! {
@@ -312,7 +323,8 @@ impl Runner {
         self.control.ended.send_replace(Some(end));
     }
 
-    /// Turns a panic of the handler into the end of the subscription.
+    /// Awaits `calls`, a future that calls the handler. Turns a panic in it into the end of the
+    /// subscription.
     async fn guarded<T>(
         &self,
         calls: impl Future<Output = Result<T, SubscriptionEnd>>,

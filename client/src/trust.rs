@@ -94,6 +94,7 @@ impl Trust {
     /// Returns the newest validators of `group`.
     pub(crate) fn validators(&self, group: GroupId) -> Vec<NodeId> {
         self.of(group, |Validators { history, .. }| {
+            // The set in force at the greatest possible height is the newest one.
             history.at(u64::MAX).validators().iter().map(|it| NodeId::new(it.node)).collect()
         })
     }
@@ -189,7 +190,8 @@ impl Trust {
         }
     }
 
-    /// Checks that the node can prove the known validator change of each group.
+    /// Checks that the node of `link` can prove the validator change that the setting
+    /// `known_changes` lists for each group.
     ///
     /// # Errors
     ///
@@ -201,6 +203,8 @@ impl Trust {
     ) -> Result<(), ChangesError> {
         for (group, known) in (0..).map(GroupId::new).zip(&self.known_changes) {
             self.learn(group, link, within).await?;
+            // `changed` is the height (batch index) of the last change that the client has
+            // verified.
             if self.of(group, |it| it.history.changed()) < known.height {
                 return Err(ChangesError::Missing { node: link.node, group, known: *known });
             }
@@ -208,7 +212,8 @@ impl Trust {
         Ok(())
     }
 
-    /// Fetches and applies new validator changes. Returns whether there were any.
+    /// Fetches the validator changes that follow the last verified one, verifies them, and updates
+    /// the validators of `group`. Returns whether there were any.
     async fn learn(
         &self,
         group: GroupId,
@@ -224,6 +229,7 @@ impl Trust {
         if changes.is_empty() {
             return Ok(false);
         }
+        // The new changes must not contradict the one that the configuration lists.
         let known = self.known_changes.get(group.number() as usize);
         self.of(group, |validators| {
             *validators = validators.after(&self.genesis, changes, known)?;
@@ -288,9 +294,13 @@ impl Validators {
     }
 }
 
+/// Creates the signer with which a session signs its calls, in a cluster of `groups` groups.
+///
+/// `key` belongs to this session, and determines its id. `principal_key`, if given, also proves the
+/// client's name in the access rules.
 fn signer(key: CallKey, principal_key: Option<PrincipalKey>, groups: u32) -> io::Result<Signer> {
     let (session, key) = (SessionId::new(key.session()), Arc::new(key));
-    let (bytes, model, principal) = (key.to_bytes(), Arc::clone(&key), principal_key.clone());
+    let (bytes, template, principal) = (key.to_bytes(), Arc::clone(&key), principal_key.clone());
     let sign = move |group: GroupId, frames: &[&Frame]| {
         let calls = frames.iter().map(|frame| call_frame(frame));
         let signature = key.sign(group.number(), calls).map_err(io::Error::other)?;
@@ -300,8 +310,10 @@ fn signer(key: CallKey, principal_key: Option<PrincipalKey>, groups: u32) -> io:
             signature: Bytes::copy_from_slice(signature.as_bytes()),
         })
     };
+    // To resume a saved session, rebuild its signer from the saved private key. `template` only
+    // supplies the cluster for which that key signs.
     let plain = Signer::new(session, groups, sign).resumable(bytes, move |bytes| {
-        signer(model.with_bytes(bytes).map_err(io::Error::other)?, principal.clone(), groups)
+        signer(template.with_bytes(bytes).map_err(io::Error::other)?, principal.clone(), groups)
     });
     match principal_key {
         Some(key) => key.attach(plain),

@@ -2,6 +2,9 @@
 //!
 //! Only the receiving node sees a client's certificate, so the group cannot refuse the write of a
 //! revoked key. A node that lags or is cut off must therefore not propose it.
+//!
+//! The *lease* is the period after a read barrier in which the node may propose for a principal (a
+//! client's name in the access rules). Another barrier renews it.
 
 use std::time::Duration;
 
@@ -33,8 +36,8 @@ impl Lease {
         })
     }
 
-    /// Returns whether a read barrier should renew the lease. Unlike
-    /// [`take_renewal`](Self::take_renewal), this changes nothing.
+    /// Returns whether the lease is due for renewal by a read barrier, or has never been granted.
+    /// Unlike [`take_renewal`](Self::take_renewal), this changes nothing.
     pub(crate) fn needs_renewal(&self) -> bool {
         self.times().as_ref().is_none_or(|times| times.renew_at <= Instant::now())
     }

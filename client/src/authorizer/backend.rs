@@ -1,4 +1,8 @@
 //! Wraps a backend so that each method requires the matching access right.
+//!
+//! The wrapper serves one principal, which is a client's name in the access rules. `caller` is the
+//! inner backend, which acts in that name. The principal's *account* limits its share of the node's
+//! memory and time. A `Need` names the right that a request requires.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -200,15 +204,20 @@ impl Backend for AuthorizedBackend {
         }
     }
 
+    /// Proposes the frames as one list if the principal need not wait. The stream yields each
+    /// frame's index and result.
     fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
         let account = &self.rights.account;
-        let may_go = !account.lease.needs_renewal() && !account.pace.has_debt();
+        // The principal must wait if the node has to refresh its list of revoked keys (the lease),
+        // or if the principal has used more than its share of time (a debt).
+        let may_start = !account.lease.needs_renewal() && !account.pace.has_debt();
         let mut bytes = weight(&frames);
         // If the account cannot admit the whole list at once, admit each frame separately, because
         // only some of them may have to wait.
-        let Some(mut share) = may_go.then(|| account.proposals.try_take(bytes)).flatten() else {
+        let Some(mut share) = may_start.then(|| account.proposals.try_take(bytes)).flatten() else {
             return propose_separately(self, frames, within);
         };
+        // `share` reserves memory for all frames. Give back each frame's part with its result.
         let weights = Vec::from_iter(frames.chunks(1).map(weight));
         let release = move |results: &Vec<(usize, _)>| {
             bytes -= results.iter().map(|(index, _)| weights[*index]).sum::<usize>();
@@ -310,10 +319,13 @@ impl Backend for AuthorizedBackend {
         self
     }
 
+    /// Returns why the state machine refused the operation of an accepted frame, if it did.
+    /// Requires no right, because the client already has the reply.
     fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
         self.caller.refusal(frame, reply)
     }
 
+    /// Returns how long a session waits before it first retries a frame. Requires no right.
     fn first_try(&self, shard: &ShardKey, within: Duration) -> Duration {
         self.caller.first_try(shard, within)
     }
@@ -322,6 +334,8 @@ impl Backend for AuthorizedBackend {
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl Admin for AuthorizedBackend {
+    /// Lets the nodes delete the frames up to `cursor`, which they keep for subscribers. Requires
+    /// the right to administer the cluster.
     async fn release(&self, cursor: &Cursor, within: Duration) -> Result<(), AdminError> {
         let left = self.confirm_admin(within).await?;
         self.caller.admin().release(cursor, left).await
@@ -359,25 +373,33 @@ impl Admin for AuthorizedBackend {
         self.caller.admin().compare_state(group, within).await
     }
 
+    /// Takes a checkpoint, if the principal administers the cluster. The check of that right uses
+    /// up part of the timeout `within`.
     async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
         let left = self.confirm_admin(within).await?;
         self.caller.admin().checkpoint(left).await
     }
 
+    /// Starts a backup. Requires the admin right on all namespaces.
     async fn backup(
         &self,
         request: BackupRequest,
         within: Duration,
     ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
+        // The outer result is that of the access check, and the inner one that of the backup.
         let begin = async { Ok(self.caller.admin().backup(request, within).await) };
         let begun = self.rights.around(Need::All(Right::Admin), within, begin).await;
         begun.map_err(BackupSourceError::new)?
     }
 
+    /// Returns the id of the history in which subscribers' cursors are valid. Any right on any
+    /// namespace is enough. `STATUS` only selects the group whose rules are checked.
     async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
         self.read(Need::Position(&STATUS), within, self.caller.admin().history_id(within)).await
     }
 
+    /// Returns an unchanging view of the checkpoint of the group that has `shard`. Requires the
+    /// right to administer the cluster, because the view has all data of that group.
     async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
         self.read(Need::ClusterAdmin(shard), DEFAULT_TIMEOUT, self.caller.admin().pinned(shard))
             .await
@@ -393,6 +415,7 @@ impl Admin for AuthorizedBackend {
         }))
     }
 
+    /// Returns the node's metrics, or empty ones if the principal may not monitor the node.
     fn metrics(&self) -> Metrics {
         self.rights.check_monitor().map(|()| self.caller.admin().metrics()).unwrap_or_default()
     }

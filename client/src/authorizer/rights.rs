@@ -1,4 +1,8 @@
 //! Checks a request against the access rules, and confirms that the node's rules are recent.
+//!
+//! A *principal* is a client's name in the rules, and a `Need` is the right that its request
+//! requires. Each group stores its rules as a *policy*. While no policy is enforced, the node's own
+//! *default rules* apply, if it has any.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -94,6 +98,8 @@ pub(super) struct Rights {
 }
 
 impl Rights {
+    /// Creates the access checks for `principal`. `shards` is the node's store, which has the
+    /// rules. `staleness_max` is how old the rules by which `confirm` permits a request may be.
     pub(super) fn new(
         backend: Arc<dyn Backend>,
         shards: &Shards,
@@ -106,6 +112,7 @@ impl Rights {
             shards: shards.clone(),
             account: shards.accountant::<Accounts>().of(principal),
             principal: principal.into(),
+            // The default rules do not restrict their own administrators.
             restriction: shards
                 .default_rules()
                 .filter(|it| !it.is_administrator(principal))
@@ -119,6 +126,8 @@ impl Rights {
         if !self.shards.has_policy() {
             return self.check_default_rules(need);
         }
+        // Note that the principal is active, for sharing the node's time among principals. A check
+        // on the namespace `STATUS` is only monitoring, and does not count.
         if need.shard().is_some_and(|shard| *shard != *STATUS) {
             self.account.pace.note_read(&self.principal);
         }
@@ -126,12 +135,15 @@ impl Rights {
             true => need.check(policy, &self.principal),
             false => self.check_default_rules(need),
         };
+        // A need that names no namespace must pass the policy of every group.
         match need.shard() {
             Some(shard) => check(&self.shards.policy(shard)),
             None => self.shards.policies().iter().try_for_each(check),
         }
     }
 
+    /// Checks a need against the node's default rules. Passes if they do not restrict this
+    /// principal.
     fn check_default_rules(&self, need: Need<'_>) -> Result<(), Denial> {
         let Self { restriction: Some(rules), principal, .. } = self else { return Ok(()) };
         rules.check(principal, |policy| need.check(policy, principal))
@@ -160,6 +172,7 @@ impl Rights {
         {
             return Ok(());
         }
+        // Choose how fresh the rules must be, and wait until this node has applied them.
         let level = match self.check(need) {
             Ok(()) => Consistency::Bounded(self.staleness_max),
             // This node may not have applied a right that was just granted.
@@ -176,6 +189,7 @@ impl Rights {
                 self.applied.orgs(None, 1, options).await.map(drop)
             }
         };
+        // Check again, because the barrier may have brought newer rules.
         self.check(need).map_err(refused)?;
         confirmed
     }

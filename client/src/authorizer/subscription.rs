@@ -1,4 +1,7 @@
 //! Subscriptions that end when their principal loses its right.
+//!
+//! A principal is a client's name in the access rules. `AuthorizedHandler` wraps the subscriber's
+//! handler, and checks the rules before it passes a batch on.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -80,7 +83,8 @@ impl AuthorizedHandler {
         self.denial.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Advances the handled position to `cursor`, or fails if the principal has lost its right.
+    /// Advances `handled`, the cursor at which the client resumes after a denial, to `cursor`.
+    /// Fails instead if the principal has lost its right.
     fn reach(&self, cursor: &Cursor) -> Result<(), Denial> {
         self.check().map(|()| self.handled.lock().merge(cursor))
     }
@@ -89,6 +93,11 @@ impl AuthorizedHandler {
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl Handler for AuthorizedHandler {
+    /// Passes a batch to the subscriber's handler, once recent rules show that the principal may
+    /// still watch it. An empty batch only reports that `cursor` has advanced.
+    ///
+    /// `replies` are the state machine's replies to the frames. They are passed on only if the
+    /// principal may also read the namespaces of all frames.
     async fn handle_with_cursor(
         &self,
         batch: &[Accepted],
@@ -103,6 +112,8 @@ impl Handler for AuthorizedHandler {
         };
         // All frames of a batch belong to one group, whose rules must be recent.
         let need = Need::Namespace(Right::Watch, &last.frame.shard);
+        // A denial ends the subscription. If the node only fails to confirm that its rules are
+        // recent, as without a quorum, hold the batch back and retry.
         loop {
             let confirmed = self.rights.confirm(need, CONFIRM_TIMEOUT).await;
             self.check().map_err(HandlerError::new)?;

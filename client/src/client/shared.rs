@@ -1,4 +1,8 @@
 //! The [`Replicator`] of a client, which keeps the connection open.
+//!
+//! A replicator is the interface for proposing, subscribing and read barriers. This one proposes
+//! through the client's session, and passes the other calls to `Remote`, which sends them to a
+//! node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +25,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// connection.
 #[derive(Debug)]
 pub(super) struct Shared {
+    /// Sends calls to the nodes.
     pub(super) remote: Arc<Remote>,
     /// Assigns a frame id to each proposal, so that a retry is applied only once.
     pub(super) session: Session,
+    /// The client's distributed locks, which `close` releases.
     pub(super) locks: Locks,
     /// The session and connection for database commands. `None` unless the nodes have a custom
     /// state machine.
@@ -59,6 +65,7 @@ impl Replicator for Shared {
         self.remote.status()
     }
 
+    /// Releases the client's locks and ends its database session, and then closes the connection.
     async fn close(&self) -> Result<(), CloseError> {
         self.locks.close(CLOSE_TIMEOUT).await;
         if let Some(database) = &self.database {

@@ -1,4 +1,4 @@
-//! Keeps a link to each node in the client's configuration, and to each validator.
+//! Keeps a link (a connection) to each configured node, and to each validator (a signing voter).
 //!
 //! The client learns who the validators are from the signed validator changes. It takes their
 //! addresses from its configuration, or from any node. A wrong address is harmless, because TLS
@@ -36,10 +36,12 @@ pub(super) struct Contacts {
 }
 
 impl Contacts {
+    /// Returns the nodes whose link is still up.
     pub(super) fn reached(&self) -> impl Iterator<Item = NodeId> {
         self.linked.values().filter(|link| !link.is_lost()).map(|link| link.node)
     }
 
+    /// Returns whether an attempt to reach `node` has ended, with or without success.
     pub(super) fn has_tried(&self, node: &NodeId) -> bool {
         self.linked.contains_key(node) || self.failures.contains_key(node)
     }
@@ -50,7 +52,9 @@ impl Contacts {
 pub(super) struct Dialler {
     /// The nodes in the client's configuration, with their addresses.
     pub(super) listed: Arc<BTreeMap<NodeId, String>>,
+    /// Opens the links, and reports when the client closes.
     pub(super) links: Arc<Links>,
+    /// Verifies validator changes, and so knows the current validators.
     pub(super) trust: Arc<Trust>,
     pub(super) contacts: watch::Sender<Contacts>,
 }
@@ -68,10 +72,12 @@ impl Dialler {
         let (mut dialled, mut tasks) = (BTreeSet::new(), FuturesUnordered::new());
         let mut changes = self.contacts.subscribe();
         loop {
+            // Start a task for each wanted node that has none. `dialled` lists the nodes with one.
             let new = self.wanted().into_iter().filter(|node| dialled.insert(*node));
             tasks.extend(new.map(|node| self.stay_linked(node)));
             tokio::select! {
                 Some(node) = tasks.next() => drop(dialled.remove(&node)),
+                // A node has reported its validator changes, so more nodes may be wanted.
                 _ = changes.changed() => {}
                 () = self.links.closed() => return self.contacts.send_modify(|it| it.linked.clear()),
             }
@@ -104,6 +110,7 @@ impl Dialler {
         let all = Vec::from_iter(
             listed.into_iter().chain(others.iter().filter(|it| Some(*it) != listed)),
         );
+        // `checked_rem` returns `None` if no address is known.
         let address = attempt.checked_rem(all.len()).map(|at| all[at]);
         let address = address.ok_or(LinkError::NoAddress { node })?;
         self.links.open_at(node, address).await
@@ -111,9 +118,9 @@ impl Dialler {
 
     /// Polls a node for validator changes until a poll fails, and returns the reason.
     ///
-    /// Calls `is_stable` each time the link has survived a polling interval, so that the caller can
+    /// Calls `on_stable` each time the link has survived a polling interval, so that the caller can
     /// reset its backoff.
-    async fn learn_from(&self, link: &Arc<Link>, mut is_stable: impl FnMut()) -> String {
+    async fn learn_from(&self, link: &Arc<Link>, mut on_stable: impl FnMut()) -> String {
         loop {
             if let Err(failure) = self.trust.catch_up(GROUP, link, LEARN_INTERVAL).await {
                 // If the link was lost, report why. That says more than the error of the
@@ -128,8 +135,9 @@ impl Dialler {
                 contacts.failures.remove(&link.node);
                 contacts.linked.insert(link.node, Arc::clone(link));
             });
+            // Wait for the next poll. A timeout means that the link is still up.
             if timeout(LEARN_INTERVAL, link.lost()).await.is_err() {
-                is_stable();
+                on_stable();
             }
         }
     }

@@ -66,7 +66,11 @@ impl Validators {
         Ok(unknown)
     }
 
-    /// Collects reports until they confirm all decisions or an error, or until the deadline.
+    /// Sends a proposal to all nodes, and collects their reports until these confirm all decisions
+    /// or an error, or until the deadline.
+    ///
+    /// A report is one node's decisions for all frames. The returned reports may be too few to
+    /// confirm anything. `T` is the type of a node's answer: one decision, or a list of them.
     async fn gather<T: DeserializeOwned + Decisions>(
         &self,
         request: &Request,
@@ -84,6 +88,8 @@ impl Validators {
         );
         let (frames, mut reports, mut errors) =
             (request.proven_frames(), Vec::new(), BTreeMap::new());
+        // `Invalid` promises that nothing was proposed, so it must wait until no node holds the
+        // frames.
         let is_final = |error: &ProposeError| {
             !matches!(error, ProposeError::Invalid { .. }) || holders().is_empty()
         };
@@ -96,11 +102,13 @@ impl Validators {
                 Err(Unanswered::TooLarge(size)) => return Err(protocol::too_large(size)),
                 Err(_) => continue,
             };
+            // This answer replaces the node's earlier one.
             errors.remove(&link.node);
             holders().remove(&link.node);
             match protocol::decode::<Result<T, ProposeError>>(&body) {
                 Ok(Ok(mut decided)) => {
                     let decisions = decided.decisions();
+                    // Ignore a report with the wrong number of decisions.
                     reports.extend(
                         (decisions.len() == frames.len()).then(|| (link, decisions.to_vec())),
                     );
@@ -112,14 +120,17 @@ impl Validators {
                     holders().extend(error.may_commit().then_some(link.node));
                     errors.insert(link.node, error);
                     let error = self.final_error(&errors, frames).filter(is_final);
+                    // End the call on an agreed error, unless the refusal is only temporary.
                     if let Some(error) = error.filter(|error| !may_pass(error)) {
-                        // The session may have ended between two copies of a frame.
+                        // The session may have ended between two copies of a frame. A proof that
+                        // one copy was decided therefore outweighs the error.
                         return if self.proves_any(frames, &reports).await {
                             Ok(reports)
                         } else {
                             Err(error)
                         };
                     }
+                    // Ask this node again, after a pause that grows with each of its errors.
                     let pause = pauses.entry(link.node).or_insert(RETRIES).pause();
                     if Instant::now() + pause < last_retry {
                         asked.push(ask(link.node, pause));
@@ -130,6 +141,8 @@ impl Validators {
                 }
             }
         }
+        // Nothing was confirmed in time. Return even a temporary refusal now, but only at the
+        // deadline, because the caller may then retry under a new frame id.
         if let Some(error) = self.final_error(&errors, frames).filter(is_final)
             && !self.proves_any(frames, &reports).await
         {
@@ -153,6 +166,9 @@ impl Validators {
 
     /// Returns the error with which to end the call, if enough nodes report one that is final. An
     /// overload is never final, because another node may still propose the frames.
+    ///
+    /// `errors` has the latest error of each node. "Enough" is a quorum with the same error. If the
+    /// call only closes a session, one honest report that the session has ended is enough.
     fn final_error(
         &self,
         errors: &BTreeMap<NodeId, ProposeError>,
@@ -170,6 +186,7 @@ impl Validators {
                 | ProposeError::TooLarge { .. }
                 | ProposeError::Invalid { .. } => Some(error.clone()),
                 ProposeError::Faulted { cause, .. } => {
+                    // Another node may have proposed its copy, so the outcome is unknown.
                     Some(ProposeError::Faulted { cause: cause.clone(), submitted: true })
                 }
                 _ => None,
@@ -221,5 +238,6 @@ impl Validators {
 /// itself, and returns the refusal only at its deadline.
 fn may_pass(error: &ProposeError) -> bool {
     let ProposeError::Invalid { reason } = error else { return false };
+    // `FrozenText` lists the messages whose wording never changes, so that clients can match them.
     FrozenText::parse(reason) == Some(FrozenText::NotActive)
 }

@@ -1,4 +1,8 @@
 //! Sends calls to the validators, and weighs their answers by voting power.
+//!
+//! Validators are the voters of a cluster that tolerates malicious nodes. An answer is *confirmed*
+//! once the validators that gave it have so much power that one of them must be honest. A *link* is
+//! the connection to one node, and `trust` verifies who the validators are.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,6 +41,7 @@ impl Validators {
             trust: Arc::clone(trust),
             contacts: watch::Sender::default(),
         };
+        // Dropping a `JoinSet` aborts its task.
         let task = JoinSet::from_iter([dialler.clone().run()]);
         Arc::new(Self { trust: Arc::clone(trust), dialler, _task: task })
     }
@@ -55,7 +60,8 @@ impl Validators {
         }
     }
 
-    /// Waits until the client knows the validators, and reaches enough of them for an answer.
+    /// Waits until the client knows the validators, and reaches enough of them to confirm an
+    /// answer. Fails if the client closes, or at `deadline`.
     pub(super) async fn ready(&self, deadline: Instant) -> Result<(), NoLink> {
         let is_ready = |it: &Contacts| self.is_informed(it) && self.include_honest(it.reached());
         let is_ready = self.until(is_ready, deadline).await;
@@ -89,8 +95,11 @@ impl Validators {
         self.unless_closed(timeout_at(deadline, met)).await == Some(Ok(true))
     }
 
-    /// Sends a request to `node` after `pause`, and again whenever its link is lost. The caller
-    /// limits the wait for a link.
+    /// Sends a request to `node`, and again whenever its link is lost. Returns the encoded answer,
+    /// and the link on which it came.
+    ///
+    /// `times` is the pause before the first attempt, and the deadline for the answer. The deadline
+    /// does not cover the wait for a link, so the caller must limit that.
     pub(super) async fn ask(
         &self,
         node: NodeId,
@@ -100,14 +109,14 @@ impl Validators {
         self.ask_noting(node, request, times, || ()).await
     }
 
-    /// Like [`ask`](Self::ask), but calls `is_sent` before each attempt to send, so that the caller
+    /// Like [`ask`](Self::ask), but calls `on_send` before each attempt to send, so that the caller
     /// knows that the node may have the request.
     pub(super) async fn ask_noting(
         &self,
         node: NodeId,
         request: &Request,
         (pause, deadline): (Duration, Instant),
-        is_sent: impl Fn(),
+        on_send: impl Fn(),
     ) -> Result<(Bytes, Arc<Link>), Unanswered> {
         if !pause.is_zero() {
             sleep(pause).await;
@@ -119,8 +128,9 @@ impl Validators {
                 Ok(contacts) => Arc::clone(&contacts.linked[&node]),
                 Err(_) => return Err(Unanswered::NotSent),
             };
-            is_sent();
+            on_send();
             match link.lane_for(request).ask(request, deadline).await {
+                // Wait until the link counts as lost, so that the next pass waits for a new one.
                 Err(Unanswered::Lost | Unanswered::NotSent) => drop(link.lost().await),
                 answer => return Ok((answer?, link)),
             }

@@ -1,4 +1,8 @@
 //! The trait that a consensus protocol implements.
+//!
+//! An *engine* runs the protocol for one consensus group. The *host* is the rest of the node: it
+//! does all I/O, and calls the engine. In one *turn*, the host passes the pending inputs to the
+//! engine, and then executes its output. A *frame* is one write, and a *batch* is one log entry.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Decides whether an empty data directory may found (bootstrap) a cluster.
+//! Decides whether an empty data directory may found (bootstrap) a cluster. That takes a *permit*:
+//! the file `KEY.founding` next to the node's key, with a deadline.
 //!
 //! A directory is empty both at the first start and after a disk loss. After a disk loss, the node
 //! must not create a second cluster. Two files distinguish the cases:

@@ -33,13 +33,14 @@ impl ProtocolVersion {
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self::V7;
 
-    /// The oldest version that this program proposes.
+    /// The oldest version in which this program writes new batches. It can still read older ones.
     pub const OLDEST_PROPOSED: Self = Self::V6;
 
     /// Returns the newest version that a group may use.
     ///
-    /// A group whose state machine keeps no frames stays at version 6. Version 7 would gain it
-    /// nothing, and would prevent a rollback to a release that lacks version 7.
+    /// `keeps_frames` says whether the state machine keeps accepted writes for subscribers, which
+    /// needs version 7. Any other group stays at version 6. Version 7 would gain it nothing, and
+    /// would prevent a rollback to a release that lacks version 7.
     pub const fn newest_for(keeps_frames: bool) -> Self {
         if keeps_frames { Self::V7 } else { Self::V6 }
     }

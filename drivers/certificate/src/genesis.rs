@@ -284,6 +284,7 @@ enum FileError {
     Cluster,
     #[error(transparent)]
     Validators(#[from] ValidatorSetError),
+    /// The file states the format number `format`, but its settings require the number `version`.
     #[error(
         "format {format} is not {version}, the format required for rotate_every = {rotate_every} \
          and signed_frames = {signed_frames}"

@@ -356,6 +356,7 @@ impl Signature {
 }
 
 impl fmt::Debug for Signature {
+    /// Shows only the length and the first four bytes, because a signature can have kilobytes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

@@ -1,4 +1,7 @@
 //! The error for parsing tips, public keys, and the names of fault models and signature schemes.
+//!
+//! A *tip* names a decided batch by its height (index) and hash. A *fault model* says whether a
+//! cluster tolerates malicious validators, or only crashes.
 
 use crate::codec::Malformed;
 

@@ -80,7 +80,9 @@ pub struct LocalEngine {
 )]
 struct UnexpectedEntry {
     index: Index,
+    /// The label that the writing driver gave the entry, such as a Raft term.
     tag: Tag,
+    /// The last index before the unexpected entry.
     last: Index,
 }
 

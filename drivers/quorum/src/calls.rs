@@ -81,12 +81,14 @@ impl Calls {
 /// written for the client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) struct InvalidCall {
+    /// The frame to name in the message, if any.
     frame: Option<FrameId>,
     #[source]
     problem: CallProblem,
 }
 
 impl fmt::Display for InvalidCall {
+    /// Adds advice if the call is unsigned, or if its session does not belong to the signing key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { frame, problem } = self;
         if let Some(frame) = frame {

@@ -79,6 +79,7 @@ pub(crate) struct Timing {
 pub(crate) enum ConfigError {
     #[error("timeout_max = {0:?} is more than a minute")]
     TimeoutMax(Duration),
+    /// The timeout setting `name` is out of range. `longest` is the value of `timeout_max`.
     #[error("{name} = {value:?} is not between {shortest:?} and timeout_max = {longest:?}")]
     Timeout { name: &'static str, value: Duration, shortest: Duration, longest: Duration },
 }

@@ -1,4 +1,5 @@
-//! The quorum engine, which decides heights in sequence and runs the supporting protocols.
+//! The quorum engine (Tendermint), which decides one batch for each height (log index) in sequence,
+//! and runs the supporting protocols.
 //!
 //! ```text
 //!   input ---> part ---> output                       most inputs concern one part
@@ -284,7 +285,10 @@ impl Engine for QuorumEngine {
         Ok(())
     }
 
+    /// Checks from local data that this node has every decided batch, as a driver switch requires.
     fn knows_all(&self) -> Result<(), String> {
+        // The frontier is the last height that this node has precommitted or knows to be decided. A
+        // node that does not vote has none.
         let frontier = self.frontier().ok_or_else(|| SwitchError::NotVoting {
             reason: self.voting_status.why_not_voting(&self.view, &self.keys),
         });
@@ -298,7 +302,9 @@ impl Engine for QuorumEngine {
 
 // Routing of timers and messages.
 impl QuorumEngine {
+    /// Handles an expired timer: one of the engine's own, or a timeout of a Tendermint step.
     fn on_timer(&mut self, timer: TimerId, out: &mut Output) {
+        // On any timer, ask the proposer about an announced batch that has not arrived.
         self.consensus.probe(&self.view, out);
         match timer {
             timers::EMPTY => {
@@ -309,21 +315,29 @@ impl QuorumEngine {
                 }
             }
             timers::ANNOUNCE => self.catch_up.announce(&self.view, out),
-            // The peers have decided the batch that is about to arrive.
+            // This node is behind, but the batch that its peers have decided is still arriving from
+            // the proposer. Do not request a second copy yet.
             timers::SYNC if self.consensus.awaits_batch(self.view.now) && self.is_proposer_up() => {
                 self.catch_up.postpone_request(&self.view, out);
             }
             timers::SYNC => self.catch_up.request_heights(&self.view, out),
+            // This timer only wakes the node, so that its status is refreshed.
             timers::STATUS => {}
+            // The proposer stays unreachable. Make all validators start the next height, because
+            // only then can another one take over.
             timers::VACANCY => {
                 self.vacancy.on_timer();
                 if self.votes() {
                     self.wakeup.wake_all(&self.view, out);
                 }
             }
+            // Ask the peers again whether this node may vote.
             timers::HANDSHAKE => self.run_handshake(out),
+            // Recheck proposed batches whose timestamp was too far ahead.
             timers::EARLY => self.consensus.recheck_early(&mut self.tickets, out),
+            // Rebroadcast the open proposals to change the validators.
             timers::APPROVE => self.change_handler(out).on_timer(),
+            // Extend a Tendermint timeout while a large batch is in transit from a live proposer.
             TimerId(id)
                 if self.is_proposer_up()
                     && let Some(wait) = self.consensus.postpone(id, self.view.now) =>
@@ -332,6 +346,8 @@ impl QuorumEngine {
             }
             TimerId(timer) => self.run_consensus(out, |consensus| consensus.on_timeout(timer)),
         }
+        // The status reports slow rounds now. Keep waking, so that the report ends even if the
+        // group falls idle.
         if self.consensus.has_reached_timeout_max(self.view.now) {
             out.timers.push((timers::STATUS, Some(Duration::from_secs(1))));
         }
@@ -553,6 +569,7 @@ impl QuorumEngine {
             || self.catch_up.peers().is_alive(proposer) && !self.absent.contains(proposer)
     }
 
+    /// Returns whether this node and its live peers together have the voting power of a quorum.
     fn reaches_quorum(&self) -> bool {
         let (peers, validators) = (self.catch_up.peers(), self.view.validators());
         let is_reached = |node| node == self.view.node || peers.is_alive(node);

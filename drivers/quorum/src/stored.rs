@@ -1,4 +1,8 @@
 //! Offline access to the validator changes and evidence that a stopped node has stored.
+//!
+//! *Evidence* proves that a validator has misbehaved. A *mark* is the engine's metadata in a
+//! checkpoint, and the *state record* is its metadata in the log. The *genesis* names the first
+//! validators. A *certificate* is the set of signed votes that decided a batch.
 
 use bytes::Bytes;
 use quorate_certificate::{Decided, Evidence, Genesis, HistoryError};
@@ -48,13 +52,14 @@ pub fn changes_in(
     mark: &[u8],
 ) -> Result<Vec<[Bytes; 3]>, StoredError> {
     let mark = Mark::decode(&genesis.chain(group), mark)?;
+    // This verifies the changes. The history that it returns is not needed.
     mark.history(genesis, group).map_err(StoredError::of_mark)?;
     let mut changes = Vec::new();
-    let own = |decided: Decided<'_>| {
+    let copy = |decided: Decided<'_>| {
         [decided.header, decided.body, decided.certificate].map(Bytes::copy_from_slice)
     };
     let read: Result<(), MarkError> = mark.changes.each(|decided| {
-        changes.push(own(decided));
+        changes.push(copy(decided));
         Ok(())
     });
     read.map_err(StoredError::of_mark).map(|()| changes)

@@ -208,6 +208,10 @@ const fn timeout_ticks(timing: Timing) -> usize {
     2 * timing.election_ticks
 }
 
+/// Validates a membership change on the leader, and takes its first step.
+///
+/// `core` is the Raft state machine, and `ticket` identifies the request for its answer. The result
+/// says what the request waits for: the planned members, or a probe of a node to add.
 fn start_member_change(
     core: &mut Core,
     peers: &Peers,
@@ -233,12 +237,14 @@ fn start_member_change(
         }
     })?;
     match action {
+        // An earlier request has already taken the first step, so only wait for the goal.
         Action::Wait => {}
         Action::Propose(change) => {
             if !core.propose_change(change) {
                 return Err(refused("a leadership transfer is in progress; retry later"));
             }
         }
+        // Ask the new node for the id of its data directory, and only then add it as a learner.
         Action::Add(learner) => return Ok(Started::Probing(Probe::new(ticket, learner, goal))),
     }
     Ok(Started::Waiting(Goal::Members(goal)))

@@ -89,7 +89,7 @@ pub(crate) enum ConfigError {
 }
 
 impl RaftConfig {
-    /// Validates the settings, and returns the timing in ticks.
+    /// Validates the settings, and returns the timeouts in ticks of Raft's logical clock.
     pub(crate) fn check(&self) -> Result<Timing, ConfigError> {
         let Self { election_timeout, heartbeat_interval, .. } = *self;
         let (shortest, longest) = (Duration::from_millis(20), Duration::from_secs(60));

@@ -429,8 +429,11 @@ impl Engine for RaftEngine {
         self.suspect(node, out);
     }
 
-    /// Suspects silent peers early only if the election timeout is at most a second. An operator
-    /// who sets a longer timeout expects longer pauses.
+    /// Returns whether a peer's late heartbeats count as a hint that it has died, which lets the
+    /// followers elect a new leader early.
+    ///
+    /// They do only if the election timeout is at most a second. An operator who sets a longer
+    /// timeout expects longer pauses.
     fn suspects_overdue_peers(&self) -> bool {
         self.timing.election_timeout <= UNREACHABLE_AFTER
     }
@@ -471,6 +474,7 @@ impl Engine for RaftEngine {
         self.peers.leader(self.participation.core()?)
     }
 
+    /// Returns this node's view of the group. A node that is not a member yet reports why.
     fn status(&self) -> EngineStatus {
         match self.participation.state() {
             ParticipationState::NonMember(non_member) => status::of_non_member(non_member.reason()),

@@ -14,11 +14,12 @@ pub(crate) fn unfinished(reason: impl Into<String>) -> AdminError {
     AdminError::Unfinished { reason: reason.into() }
 }
 
-/// Stored data that this driver did not write.
+/// The part of the stored data that this driver did not write.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unreadable {
     Checkpoint,
     Log,
+    /// The record in the log with this node's identity, term and vote.
     State,
 }
 

@@ -1,4 +1,7 @@
 //! Why the engine cannot start, or must stop.
+//!
+//! The *engine* runs Raft for one group. The *founders* are the nodes that create the group at its
+//! first start. They recognise each other by the random ids of their data directories.
 
 use quorate_driver_api::Index;
 use quorate_replicator::NodeId;
@@ -30,6 +33,7 @@ pub(crate) enum Fault {
          the group of {peer}, start this node with an empty directory and add it"
     )]
     OtherFounders { peer: NodeId },
+    /// An error of the core, which wraps the state machine of the `raft` crate.
     #[error(transparent)]
     Core(#[from] CoreError),
 }

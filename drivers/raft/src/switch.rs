@@ -1,4 +1,7 @@
 //! Support for `quorate driver switch`, which hands a node's state from one driver to another.
+//!
+//! A *driver* is a consensus protocol. The new driver starts from this node's data alone, so the
+//! node must have every committed entry.
 
 use quorate_driver_api::{Founding, Inherited, Recovered};
 use quorate_replicator::NodeId;
@@ -41,6 +44,8 @@ pub(crate) fn commit_whole_log(log: &mut Recovered) -> Result<(), Unreadable> {
 }
 
 /// Checks that this node has all committed entries. Only a sole voter can know that offline.
+///
+/// `core` is the node's Raft state machine, or `None` if it has never become a member.
 pub(crate) fn check_has_all_commits(
     node: NodeId,
     core: Option<&Core>,

@@ -74,10 +74,13 @@ fn sleeping_leader_reports_only_unreachable_peers_as_silent() {
     assert_eq!(peers, ["n2 matched=1", "n3 matched=1 has not responded for an election timeout"]);
 }
 
+/// The leader n1 cannot reach n2, and is asked to remove itself, which would leave a group that
+/// needs n2. It may blame n2 only once it has led for an election timeout.
 #[test]
 fn new_leader_waits_for_a_voter_before_it_calls_it_unreachable() {
     let mut group = Group::default();
     ["group 3", "cut n1 n2", "elect n1"].into_iter().for_each(|line| group.command(line));
+    // Lets `ticks` pass, requests the removal, and returns whether the answer blames n2.
     let mut is_refused = |ticks| {
         for _ in 0..ticks {
             ["tick n1 1", "stabilize-quietly"].into_iter().for_each(|line| group.command(line));
@@ -86,6 +89,7 @@ fn new_leader_waits_for_a_voter_before_it_calls_it_unreachable() {
         group.command("remove n1 n1");
         group.take_events().concat().contains("start n2 first")
     };
+    // Ask right after the election, and again after more than an election timeout.
     assert_eq!([0, 20].map(&mut is_refused), [false, true]);
 }
 

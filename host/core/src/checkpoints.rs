@@ -1,4 +1,7 @@
 //! Takes checkpoints of the group state when [`Compaction`] schedules them.
+//!
+//! This code only prepares a checkpoint; the *shell*, which has the node's threads and files,
+//! writes it. An *export* is a checkpoint with the whole content of an application's database.
 
 pub(crate) mod checkpoint_job;
 pub(crate) mod compaction;
@@ -140,7 +143,8 @@ impl Checkpoints {
             || self.export_at(applied).is_some_and(|at| at <= now)
     }
 
-    /// Returns when a checkpoint is due if no batch follows `applied`.
+    /// Returns when the next checkpoint or export is due if no batch follows the index `applied`.
+    /// Scheduled checkpoints do not count until the startup replay has reached `held_until`.
     #[inline]
     pub(crate) fn wake_at(&self, applied: Index) -> Option<Now> {
         sooner(
@@ -169,12 +173,17 @@ impl Checkpoints {
         self.exports.as_mut().is_some_and(|exports| exports.begin(now, is_sealed))
     }
 
-    /// Returns the work for the shell, or `None` if the running checkpoint is not stored. `state`
-    /// must not have changed since it began.
+    /// Combines `taken`, the captured state, with the metadata of the running checkpoint into a job
+    /// for the shell to write.
+    ///
+    /// Returns `None` if no checkpoint is running, or if this node stores none. `state` must not
+    /// have changed since the checkpoint began.
     pub(crate) fn job(&self, taken: StateCheckpoint, state: &GroupState) -> Option<CheckpointJob> {
         let running = self.schedule.running().filter(|_| self.schedule.stores())?;
         let (Running { index, mark, state: history }, StateCheckpoint { words, machine, host }) =
             (running.clone(), taken);
+        // `words` is the replicated metadata. `own` is local: the index ranges by which this node
+        // decides how much log to retain.
         let own = state.local_metadata(self.schedule.pieces());
         Some(CheckpointJob {
             index,
@@ -184,6 +193,7 @@ impl Checkpoints {
             own,
             machine,
             host,
+            // The core fills these in when it passes the job to the shell.
             export: None,
             review: None,
         })

@@ -78,6 +78,9 @@ const BYTES_PER_FRAME: u64 = 1024;
 const TAKING: &str = "the node is storing the results of the earlier program; try again";
 
 /// The replica of one group on one node.
+///
+/// The *engine* is the consensus protocol, and the *shell* does all I/O for the core. A *frame* is
+/// one write, and a *responder* is the reply channel of a call.
 #[derive(Debug)]
 pub struct HostCore<C: Responders> {
     /// Decides which calls to accept.
@@ -104,7 +107,8 @@ pub struct HostCore<C: Responders> {
     integrity: Integrity,
     /// Whether the shell has yet to check a restored snapshot against the types of this build.
     is_newly_restored: bool,
-    /// The pending update of the results file; see [`take_results`](Self::take_results).
+    /// The pending update of the file in which a single node records the values that its commands
+    /// computed. `Some(None)` deletes the file; see [`take_results`](Self::take_results).
     results: Option<Option<Box<Results>>>,
     /// The index at which this build adopts the values that the previous build computed. It is set
     /// until a checkpoint stores those values.
@@ -380,13 +384,18 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Offers batches to the engine. Returns whether it accepted any.
+    /// Offers the waiting frames, in batches, to the consensus engine. Returns whether it accepted
+    /// any.
     fn offer(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
+        // Update whether this node is *held*: it must not propose if a member's build is too old to
+        // read its batches.
         self.batcher.upgrade.review(&self.state, &self.engine);
         if !self.can_advance() || self.condition().awaits_snapshot() {
             return false;
         }
         self.pool.pace.set_peers(self.status.has_others());
+        // Limit how many batches may run ahead of the state that the peers have confirmed. A held
+        // node may propose none.
         self.batcher.allowance = self.integrity.allowance(&self.state);
         if self.batcher.upgrade.hold.cause().is_some() {
             self.batcher.allowance.batches = 0;
@@ -395,6 +404,8 @@ impl<C: Responders> HostCore<C> {
         batcher.durable(now, log.durable(), engine);
         let offered = batcher.offer(now, engine, pool, state, clock);
         if offered {
+            // Collect the engine's log writes, and note the last one. The next batch may wait for
+            // it.
             self.settle(now, effects);
             self.batcher.written(self.engine.last_seq());
         }
@@ -466,6 +477,8 @@ impl<C: Responders> HostCore<C> {
         applied
     }
 
+    /// Applies one decided log entry to the state, and queues the answers for the callers of its
+    /// frames. `decoded` is the entry's batch, if that is already decoded.
     fn apply(
         &mut self,
         entry: &Entry,
@@ -596,6 +609,8 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
+    /// Transfers the leadership to a member with an older build, if this leader must not propose
+    /// because that member could not read its batches. Otherwise the group would take no writes.
     #[cold]
     fn yield_to_older_member(&mut self, now: Now) {
         let older = self.batcher.upgrade.hold.successors(now, self.status.leads_others());

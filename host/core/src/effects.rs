@@ -1,4 +1,8 @@
 //! Actions that a host core requests from its shell.
+//!
+//! The *core* is the replica of one group, and does no I/O. The *shell* has the threads, files and
+//! sockets. In each *turn*, the core handles its inputs and lists these actions. The *engine* is
+//! the consensus protocol inside the core.
 
 use std::ops::Range;
 
@@ -44,9 +48,9 @@ pub struct Effects<C: Responders> {
     pub seal: Option<Index>,
     /// Stored checkpoints to stream: the receiver, the index, and engine metadata for the receiver.
     pub snapshots: Vec<(NodeId, Index, Bytes)>,
-    /// A staged snapshot to install. Report its completion with `HostCore::installed`.
+    /// The index of a received snapshot to install. Report completion with `HostCore::installed`.
     pub install: Option<Index>,
-    /// A staged snapshot to delete, because the engine did not accept it.
+    /// The index of a received snapshot to delete, because the engine did not accept it.
     pub discard: Option<Index>,
     /// A changed member list, to pass to the transport.
     pub members: Option<MemberList>,
@@ -54,10 +58,11 @@ pub struct Effects<C: Responders> {
     pub evidence: Vec<Bytes>,
     /// Events to publish.
     pub events: Vec<Event>,
-    /// A job to run. Report its result with `HostCore::job_finished`.
+    /// Work of the state machine that may block, to run on another thread. Report its result with
+    /// `HostCore::job_finished`.
     pub job: Option<MachineJob>,
-    /// Whether to check if the operator has approved skipping a step. Report the result with
-    /// `HostCore::set_approval`.
+    /// Whether to check if the operator has approved skipping a command that panics. Report the
+    /// result with `HostCore::set_approval`.
     pub reads_approval: bool,
     /// Whether the shell must call `HostCore::rewind`, which rebuilds the state from disk. The
     /// shell must then also drop the pairs that it holds from a rejected checkpoint.
@@ -101,24 +106,27 @@ pub struct Fetch {
 }
 
 impl Fetch {
-    /// Serves a [`FetchFor::Kept`] fetch from the checkpoint. Pass the `slot` of that variant.
+    /// Serves a [`FetchFor::Kept`] fetch: reads frames that the checkpoint keeps for subscribers.
+    /// `slot`, from that variant, is the number of the last frame of the first batch that the
+    /// subscriber already has.
     ///
-    /// The checkpoint is pinned only during this call, so a stalled subscriber holds no pin.
+    /// The checkpoint is pinned only during this call, so a stalled subscriber cannot keep an old
+    /// checkpoint from being freed.
     pub fn read_kept(&self, store: &CheckpointStore, slot: u32) -> Fetched {
         Fetched::Kept(read_kept(store, (self.range.start, slot), self.bytes_max))
     }
 }
 
-/// The consumer of a read.
+/// The consumer of a log read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchFor {
-    /// The engine, with its ticket.
+    /// The engine, with the number by which it recognises the answer.
     Engine(u64),
     /// A subscriber that lags behind the batches cached in memory.
     Subscription(SubscriptionId),
     /// A subscriber whose next frames are trimmed from the log, but may be in the checkpoint. The
-    /// number is the last slot that it has received of the first batch in the range. Answer with
-    /// [`Fetch::read_kept`].
+    /// number is the slot (position within the batch) of the last frame that it has received of the
+    /// first batch in the range. Answer with [`Fetch::read_kept`].
     Kept(SubscriptionId, u32),
 }
 

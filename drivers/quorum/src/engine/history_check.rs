@@ -1,4 +1,7 @@
 //! Comparison of this node's history with the one that a quorum has signed.
+//!
+//! The *history hash* is a running hash of all replies and changes of the state machine. If this
+//! node's hash differs, it has computed another state from the same log.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Driver switches: finds the decisions that one node knows on its own, and founds a
-//! single-validator group on an inherited state.
+//! Driver switches, which move a node's data to another consensus protocol. To leave this driver, a
+//! node must have all decided batches. To enter it, the node creates a group with itself as the
+//! only validator, on the state that it *inherits* from the previous driver.
 //!
 //! The first header links to the inherited state instead of a previous header, so the validator
 //! signs the origin of the history. See `docs/decisions/0016`.
@@ -20,8 +21,10 @@ use crate::tendermint::commitment_of;
 /// Why a node cannot switch to this driver, or away from it.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SwitchError {
+    /// This node lacks the signing key that is registered for it.
     #[error(transparent)]
     OwnKey(#[from] KeyError),
+    /// The genesis (the file with the first validators) does not name exactly this node.
     #[error(
         "a switch to the quorum driver must start with {node} as the only validator, but \
          genesis_file has {} as validators; create a genesis for {node} with `quorate \
@@ -39,6 +42,8 @@ pub(crate) enum SwitchError {
     /// This validator is not voting. `reason` is the explanation from the node's status.
     #[error("{reason}")]
     NotVoting { reason: String },
+    /// This node cannot rule out that batches were decided without it. `others` are the nodes that
+    /// the operator must remove.
     #[error(
         "{node} is one of {} validators ({}), and may lack decisions that the others made without \
          it: start the cluster, remove the others while {node} runs ({}), and stop {node} when it \
@@ -87,7 +92,8 @@ pub(crate) fn take_for_decided(node: NodeId, log: &mut Recovered) -> Result<(), 
 
 /// Checks that this node has all decisions, which is certain only if it is a quorum by itself.
 ///
-/// `frontier` is this node's [frontier](super::frontiers), or the reason why it does not vote.
+/// `frontier` is the [last height](super::frontiers) that this node has precommitted or knows to be
+/// decided, or the reason why it does not vote.
 pub(super) fn knows_all(
     view: &View,
     frontier: Result<u64, SwitchError>,
@@ -102,6 +108,9 @@ pub(super) fn knows_all(
         let own = set.get(node.number()).map_or(0, |own| own.power);
         view.fault_model.is_quorum(own, set.total_power())
     };
+    // `view.mark` describes the last decided height. The node must be a quorum both before and
+    // after a pending validator change. A higher frontier would be a precommit whose outcome is
+    // unknown.
     if decides_alone(set) && decides_alone(next) && frontier == view.mark.height {
         return Ok(());
     }
@@ -113,6 +122,7 @@ fn nodes(set: &ValidatorSet) -> Vec<NodeId> {
     set.validators().iter().map(|known| NodeId::new(known.node)).collect()
 }
 
+/// Formats one `quorate member remove` command for each node, for an error message.
 fn removal_commands(nodes: &[NodeId]) -> String {
     let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     format!("`quorate member remove {}`", names.join("`, `quorate member remove "))

@@ -1,4 +1,7 @@
 //! Engine startup: redelivers decided batches and replays the journal of the next height.
+//!
+//! A *height* is the index of a batch. The *journal* has this node's persisted votes for the height
+//! that is not decided yet. The *genesis* is the file that names the first validators and keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,6 +54,7 @@ pub(crate) enum StartError {
          this genesis, add this node under a new id"
     )]
     UnusableGenesisKey(#[from] UnusableKey),
+    /// The files that say whether this node may create the cluster are unusable.
     #[error(transparent)]
     Founding(#[from] FoundingError),
     #[error(transparent)]
@@ -62,6 +66,7 @@ pub(crate) enum StartError {
     GapBeforeLog { first: Index, checkpoint: Index },
     #[error("the batch decided at index {0} is not in the log: run `quorate verify`")]
     BatchMissing(Index),
+    /// This node has voted at `height`, but no longer has the key for that height.
     #[error("the journal has votes at height {height}: {source}")]
     VotesWithoutKey { height: Index, source: KeyError },
     /// The engine hit a fatal error while it was starting. `fault` is the text that a running

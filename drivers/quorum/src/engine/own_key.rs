@@ -1,4 +1,7 @@
 //! Checks that this node has the signing key that the validator set registers for it.
+//!
+//! The *genesis* file registers the first keys. A *rotation* replaces a key from some height (batch
+//! index) on. Meanwhile the node has both keys, in `key_file` and `next_key_file`.
 
 use quorate_certificate::{SigningKey, ValidatorSet};
 use quorate_replicator::NodeId;

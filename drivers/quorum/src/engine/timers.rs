@@ -1,4 +1,6 @@
 //! The ids of the engine's own timers.
+//!
+//! A *height* is the index of a batch that the validators decide. They take turns as its proposer.
 
 use quorate_driver_api::TimerId;
 
@@ -26,6 +28,6 @@ pub(super) const EARLY: TimerId = TimerId(FIRST + 5);
 /// Fires so that the status of an idle group stops reporting slow rounds.
 pub(super) const STATUS: TimerId = TimerId(FIRST + 6);
 
-/// Fires when the proposer stays unreachable. The validator then starts a height, so that the turn
-/// passes to another proposer.
+/// Fires when the proposer stays unreachable. The validator then starts deciding the next batch,
+/// even an empty one, because another proposer can take over only during such an attempt.
 pub(super) const VACANCY: TimerId = TimerId(FIRST + 7);

@@ -2,12 +2,15 @@
 
 use std::fmt;
 
-/// Stored data that this driver did not write.
+/// The part of the stored data that this driver did not write, or wrote for another genesis (the
+/// file that defines the cluster).
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unreadable {
     Checkpoint,
+    /// The node's persisted votes for the batch that is not decided yet.
     Journal,
     Log,
+    /// The record in which the engine keeps its own state in the log.
     State,
 }
 

@@ -1,8 +1,8 @@
 //! Replaces an unreachable proposer in an idle group.
 //!
-//! The proposer changes only while the validators are deciding a height, and an idle group decides
-//! none. A validator that reaches a quorum but not the proposer therefore asks the group to decide
-//! an empty batch.
+//! The proposer changes only while the validators are deciding a batch, and an idle group decides
+//! none. A validator that reaches a quorum but not the proposer (a *vacancy*) therefore asks the
+//! group to decide an empty batch.
 
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ const WAITS: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_s
 /// The timer that runs while this validator reaches a quorum, but not the proposer.
 #[derive(Debug)]
 pub(super) struct Vacancy {
+    /// Yields the growing durations of the timer.
     waits: Backoff,
     is_timer_set: bool,
 }
@@ -36,11 +37,13 @@ impl Vacancy {
         if !is_vacant {
             self.waits.reset();
         }
+        // Touch the timer only on a change: `Some` starts it, and `None` cancels it.
         if std::mem::replace(&mut self.is_timer_set, is_vacant) != is_vacant {
             out.timers.push((timers::VACANCY, is_vacant.then(|| self.waits.pause())));
         }
     }
 
+    /// Notes that the timer has fired, so that `observe` restarts it if the vacancy lasts.
     pub(super) const fn on_timer(&mut self) {
         self.is_timer_set = false;
     }

@@ -1,4 +1,6 @@
 //! Converts log entries to and from the types of `raft`, and recovers the commit index.
+//!
+//! The log stores an opaque *tag* with each entry, in which this driver encodes the Raft term.
 
 use bytes::Bytes;
 use quorate_driver_api::{Body, Entry, Index, Tag};
@@ -61,7 +63,10 @@ pub(super) fn core_entry(entry: Entry, term: u64) -> CoreEntry {
     core
 }
 
-/// Converts the entries after `base`. Fails if they have a gap, or their tags are not valid terms.
+/// Converts the stored entries after `base` to the entries of `raft`. `base` and `base_term` are
+/// the index and term of the checkpoint.
+///
+/// Fails if the indexes have a gap, if a tag encodes no term, or if the terms decrease.
 pub(super) fn core_entries(
     base: Index,
     base_term: u64,

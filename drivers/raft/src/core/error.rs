@@ -1,4 +1,7 @@
 //! Why the core cannot start, or must stop.
+//!
+//! The *core* is the wrapper around the state machine of the `raft` crate. A *tag* is stored with
+//! each log entry, and encodes its term.
 
 use quorate_driver_api::{Index, Tag};
 
@@ -7,6 +10,7 @@ use quorate_driver_api::{Index, Tag};
 /// Handling any message returns a `Result` with this error, so large fields are boxed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CoreError {
+    /// The stored log has a gap, or an entry without a valid term.
     #[error(
         "unexpected log entry after index {after}: index {index} with {tag:?}; another driver \
          wrote the log, or an entry is lost; run `quorate verify`"
@@ -20,6 +24,7 @@ pub(crate) enum CoreError {
     CommittedEntriesLost { last: Index, commit: Index },
     #[error("cannot start the Raft core: {0}")]
     NotStarted(#[from] Box<raft::Error>),
+    /// The leader's log contradicts an entry that this node has committed.
     #[error(
         "the cluster has lost committed writes: the leader of term {term} has another entry at \
          index {index}, and this node has committed up to {committed}; the disk of another node \
@@ -32,6 +37,7 @@ pub(crate) enum CoreError {
          {last}; empty its data directory; without a secret, also remove and add the node"
     )]
     AcknowledgedEntriesLost { acknowledged: Index, last: Index },
+    /// A read from the log on disk returned another entry than the one that was written.
     #[error(
         "the log returned {:?} at index {}, expected {:?} at index {}; run `quorate verify`",
         found.1,

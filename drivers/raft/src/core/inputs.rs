@@ -1,4 +1,7 @@
 //! Inputs of the core: messages, proposals, and the results of the host's work.
+//!
+//! The *core* wraps the state machine of the `raft` crate (`raw`), and does no I/O. The *host* is
+//! the rest of the node, which writes the log and *fetches* older entries from disk for the core.
 
 use quorate_driver_api::{Body, Entry, Index, Output, Placed, Seq};
 use quorate_replicator::NodeId;
@@ -13,12 +16,14 @@ use crate::membership::{Change, ChangeEntry, RaftId, Removed, next_step};
 use crate::snapshots::StagedSnapshot;
 
 impl Core {
-    /// Handles a decoded message whose envelope has been checked.
+    /// Passes a peer's message to `raft`, after the checks and adjustments that this driver adds.
+    /// The caller has already decoded the message and checked its envelope.
     ///
     /// # Errors
     ///
     /// Fails if this node has lost entries that it acknowledged, or the leader has.
     pub(crate) fn receive(&mut self, mut message: Message) -> Result<(), CoreError> {
+        // Stop if the leader's log contradicts an entry that this node has committed.
         self.check_for_fork(&message)?;
         if message.get_msg_type() == MessageType::MsgAppend {
             self.keep_known_entries(&mut message);
@@ -30,6 +35,8 @@ impl Core {
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
                 self.limit_inflight(message.from);
             }
+            // A leader caps the commit index in a heartbeat at what this follower has acknowledged.
+            // An index beyond the log therefore shows that the follower has lost entries.
             MessageType::MsgHeartbeat
                 if message.term >= self.term() && message.commit > self.last_index() =>
             {
@@ -155,6 +162,8 @@ impl Core {
 
     /// Sends fetched entries to the followers that wait for them.
     ///
+    /// `ticket` identifies the read from disk that has returned `entries`.
+    ///
     /// # Errors
     ///
     /// Fails if the log returns entries that differ from those written.
@@ -164,6 +173,7 @@ impl Core {
         entries: impl ExactSizeIterator<Item = Entry>,
     ) -> Result<(), CoreError> {
         let Some(Fetch { from, contexts }) = self.fetches.finish(ticket) else { return Ok(()) };
+        // Check each entry against the term in memory. The entry's tag encodes the stored term.
         let mut fetched = Vec::with_capacity(entries.len());
         for (entry, index) in entries.zip(from..) {
             let Some(term) = self.store().term_of(index) else { break };
@@ -182,6 +192,8 @@ impl Core {
                 self.raw.mut_store().trim(trimmed);
             }
         }
+        // Lend the entries to the store while `raft` retries the sends that needed them. Each
+        // context stands for one such send.
         self.raw.mut_store().set_fetched(fetched);
         for context in contexts {
             self.raw.on_entries_fetched(context);

@@ -76,11 +76,13 @@ impl Core {
 
     /// Asks the leader for the snapshot. Call this at each tick, because the request can be lost.
     pub(super) fn request_snapshot(&mut self) {
+        // Count down the time for which the log may grow because the leader has no snapshot yet.
         self.postponed_ticks = self.postponed_ticks.saturating_sub(1);
         // A follower normally waits for an entry of the current term before it asks. With a full
         // disk it cannot persist that entry, so it also asks while writes are pending.
         let asks = self.awaits_snapshot() || self.is_state_lost && !self.is_durable();
         let Some(leader) = self.leader().filter(|_| asks) else { return };
+        // In `raft`, a snapshot request is a rejected append that names the index to cover.
         let mut request = Message::default();
         request.set_msg_type(MessageType::MsgAppendResponse);
         (request.from, request.to, request.term) = (self.id(), leader, self.term());

@@ -1,4 +1,7 @@
 //! Outputs of the core: turns each `Ready` of `raft` into writes, messages and deliveries.
+//!
+//! The *core* wraps the `raft` crate's state machine (`raw`). A *delivery* passes a committed entry
+//! on to be applied. `Turn` collects the messages and reads of one pass of the event loop.
 
 use bytes::Bytes;
 use quorate_driver_api::{Deliver, Delivery, Index, Now, Output, Seq};
@@ -33,16 +36,22 @@ impl Core {
         }
     }
 
+    /// Emits the writes, messages, read indexes and committed entries of one `Ready`.
+    ///
+    /// Writes are numbered, and complete later. Each message is queued with the number of the write
+    /// that must be durable before it is sent; 0 means that it waits for none.
     fn handle_ready(&mut self, mut ready: Ready, turn: &mut Turn, out: &mut Output) {
         let has_writes = self.write(&mut ready, out);
-        // Only a leader has messages that may overtake its log writes.
+        // Only a leader has messages that may overtake its log writes. They wait only for the write
+        // of its term and vote.
         for mut message in ready.take_messages() {
             self.shorten_probe(&mut message);
             self.queue_message(message, self.writes.state_seq(), turn);
         }
         for message in ready.take_persisted_messages() {
-            // A snapshot request acknowledges nothing, so it need not wait for earlier writes. It
-            // must not wait either: on a full disk, those writes do not complete.
+            // `request_snapshot` is 0 in an ordinary message. A snapshot request acknowledges
+            // nothing, so it need not wait for earlier writes. It must not wait either: on a full
+            // disk, those writes do not complete.
             let after = match message.request_snapshot {
                 0 => self.writes.required_for(message.get_msg_type()),
                 _ => 0,
@@ -53,6 +62,7 @@ impl Core {
         turn.reads.extend(reads.map(|state| (state.request_ctx, state.index)));
         let (committed, number) = (ready.take_committed_entries(), ready.number());
         self.raw.advance_append_async(ready);
+        // If this `Ready` has no flush to wait for, report it as persisted at once.
         if self.writes.track_ready(number, has_writes) {
             self.raw.on_persist_ready(number);
         }

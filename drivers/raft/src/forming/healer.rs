@@ -138,8 +138,10 @@ impl Healer {
 /// node.
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
+    /// The voter `old` has the node's address, and has not been silent for long enough.
     #[error("{old} has the same address, {address}, and is replaced only if it stays silent")]
     SameAddress { old: NodeId, address: String },
+    /// The node cannot reach the voter `missed`, and is configured to replace such a voter.
     #[error(
         "it waits for {missed} to answer, and replaces it after {after:?} of silence; if {missed} \
          is gone, `quorate member remove {missed}` ends the wait"
@@ -168,7 +170,11 @@ impl View<'_> {
         self.silent_for(node) >= self.healer.silence
     }
 
-    /// Returns the next change for an applicant, if any, or what keeps it from its role.
+    /// Returns the next membership change for `node`, if any, or what keeps it from its role.
+    ///
+    /// `applicant` is the node's latest introduction: the message with its address, the role that
+    /// it asks for, and the peers that it reaches. A member is *silent* if no node has reached it
+    /// for some time.
     fn step(
         &self,
         node: NodeId,
@@ -177,6 +183,8 @@ impl View<'_> {
         let (first, address) = (&self.groups[0], applicant.address().unwrap_or_default());
         let votes = |node| self.groups.iter().any(|group| group.members.contains(&node));
         let votes_first = |node| first.members.contains(&node);
+        // Find the other members with the applicant's address. The applicant is probably their
+        // successor, with a new disk and so a new id.
         let at_address = self.healer.answered_at.keys().copied();
         let at_address = at_address.filter(|it| *it != node && self.book.get(*it) == Some(address));
         let (voters, learners): (Vec<_>, Vec<_>) = at_address.partition(|it| votes(*it));
@@ -194,6 +202,7 @@ impl View<'_> {
             // It was removed, and stays out until its directory is emptied.
             return Ok(None);
         }
+        // Remove a silent learner with that address, and then add the node to all groups.
         if let Some(old) = learners.into_iter().find(|old| self.is_silent(*old)) {
             return Ok(Some(MemberChange::Remove { node: old }));
         }
@@ -203,13 +212,16 @@ impl View<'_> {
             let role = if votes_first(node) { MemberRole::Voter } else { MemberRole::Learner };
             return Ok(Some(MemberChange::Add { node, address: listed, role }));
         }
+        // Only a node that asks for a vote, is connected and has caught up gets its first vote.
         let lag = first.peers.iter().find(|peer| peer.node == node).and_then(|peer| peer.lag);
         let is_ready = self.connected.contains(&node) && lag.is_some_and(|lag| lag <= LAG_MAX);
         if !votes_first(node) && (!is_ready || applicant.role == RequestedRole::Learner) {
             return Ok(None);
         }
+        // Choose how the node gets its vote. `predecessor` is a voter with its address, `lost`
+        // finds a voter that has been silent for `after`, and `missed` is one that it cannot reach.
         let replace = |old| MemberChange::Replace { old, new: node, address: listed };
-        let old_self = voters.into_iter().find(|old| !(votes_first(*old) && votes_first(node)));
+        let predecessor = voters.into_iter().find(|old| !(votes_first(*old) && votes_first(node)));
         let lost = |after| {
             first
                 .members
@@ -218,18 +230,21 @@ impl View<'_> {
                 .find(|it| self.is_silent(*it) && self.silent_for(*it) >= after)
         };
         let missed = first.members.iter().find(|voter| !reaches(applicant, **voter));
-        let change = match (old_self, applicant.role, applicant.replace_after.zip(missed)) {
+        let change = match (predecessor, applicant.role, applicant.replace_after.zip(missed)) {
             (Some(old), ..) if self.is_silent(old) => Some(replace(old)),
             (Some(old), ..) => {
                 return Err(Obstacle::SameAddress { old, address: address.into() });
             }
+            // It votes in the first group already, so the other groups follow.
             _ if votes_first(node) => Some(MemberChange::Promote { node }),
+            // A spare gets a vote only in place of a lost voter.
             (_, RequestedRole::Spare(after), _) => lost(after).map(replace),
             (.., Some((after, &missed))) => {
                 Some(lost(after).map(replace).ok_or(Obstacle::VoterMissed { missed, after })?)
             }
             _ => Some(MemberChange::Promote { node }),
         };
+        // A new voter must be reachable from a majority of the current voters.
         let voters = first.members.iter().filter_map(|voter| self.healer.applicants.get(voter));
         let is_reached =
             2 * voters.filter(|it| reaches(&it.last, node)).count() > first.members.len();

@@ -3,6 +3,8 @@
 //! The node takes a founder's id only if the permit to found a cluster is valid, the node has that
 //! founder's address, all founders answer, and it has heard of no existing cluster. Otherwise it
 //! can only join, under a new id. The engine founds the cluster only together with all founders.
+//!
+//! To *found* a cluster is to create it; the *founders* are the nodes configured to do so.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -57,6 +59,7 @@ pub struct EnrolmentError(Delay);
 /// The causes of an [`EnrolmentError`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Delay {
+    /// The members at these two addresses belong to different clusters.
     #[error(
         "the cluster is split: {one} and {other} continue different histories; stop the wrong one, \
          or name the right one with --join"
@@ -82,22 +85,28 @@ enum Delay {
 /// Why a newcomer does not found a cluster.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
+    /// Another node is joining a cluster, which proves that one exists.
     #[error("{node} is joining one, so it founds none")]
     Joining { node: NodeId },
+    /// A node of an existing cluster has contacted this address.
     #[error(
         "a restored or recovered one runs elsewhere, so it founds none; to join that, name it with \
          --join"
     )]
     Probed,
+    /// The permit, which is the deadline for creating the cluster, is missing or has expired.
     #[error(
         "its secret does not permit a founding, or no longer; for a new cluster, run `quorate \
          init-cluster` again"
     )]
     NoPermit,
+    /// This node has none of the founders' addresses.
     #[error("no address of a founder leads to it (behind NAT, set --advertise)")]
     NoFounder,
+    /// Some founder has not answered.
     #[error("all founders are needed to found one")]
     FoundersMissing,
+    /// This node has two of the founders' addresses, so its id is ambiguous.
     #[error("both {one} and {other} lead to it")]
     TwoAddresses { one: String, other: String },
 }
@@ -144,7 +153,11 @@ impl Newcomer {
         self.joining = theirs.node.filter(is_joining).or(self.joining);
     }
 
-    /// Decides after a round of introductions, whose answers by address it has [heard](Self::hear).
+    /// Decides whether this node joins or founds a cluster, and under which id.
+    ///
+    /// `answers` has the result of dialling each address: an introduction, in which the other node
+    /// describes itself and its cluster. Pass each to [`hear`](Self::hear) first. `may_found` says
+    /// whether the permit to create a cluster is valid.
     ///
     /// # Errors
     ///
@@ -156,6 +169,8 @@ impl Newcomer {
         random: &mut fastrand::Rng,
     ) -> Result<Enrolment, EnrolmentError> {
         let founders = founder_ids(self.founders.len());
+        // Among the answers from members of a cluster, prefer the one with the newest member list.
+        // All of them must belong to the same cluster.
         let members = answers.iter().filter_map(|(at, answer)| Some((at, answer.as_ref().ok()?)));
         let mut members = members.filter(|(_, it)| !it.members.is_empty());
         let asked = members.clone().max_by_key(|(_, it)| (it.founding.is_some(), it.listed_at));
@@ -164,6 +179,7 @@ impl Newcomer {
         {
             return Err(EnrolmentError(Delay::Split { one: one.clone(), other: other.clone() }));
         }
+        // A cluster exists, so join it under a random id that no member has.
         if let Some(member) = asked.map(|(_, member)| member).or(self.member.as_ref()) {
             self.check_groups(member)?;
             let mut ids = std::iter::repeat_with(|| NodeId::new(random.u64(JOINING_IDS)));
@@ -175,6 +191,7 @@ impl Newcomer {
                 founding: member.founding,
             });
         }
+        // No member has answered. Find out which of the founders' addresses lead to this process.
         let answer = |address: &String| answers.get(address)?.as_ref().ok();
         // Trust the advertised address once another process has dialled this one, because founders
         // dial only the founders' addresses. A single founder cannot wait for that.
@@ -195,6 +212,7 @@ impl Newcomer {
                 let founders = listed().filter(|(_, it)| answer(it).is_some() || is_own(it));
                 let founders: Vec<_> = founders.map(|(node, _)| node).collect();
                 let are_all = founders.len() == self.founders.len();
+                // A deliberate bug that tests can switch on, to check that they detect it.
                 planted!(FoundsWithSome, are_all = true);
                 if are_all {
                     answers.values().flatten().try_for_each(|theirs| self.check_groups(theirs))?;

@@ -1,4 +1,7 @@
 //! Whether this node is a member yet, and the transition that starts its core.
+//!
+//! The *core* is the Raft state machine, which only a member runs. Until then, a node exchanges
+//! *hellos*: messages by which nodes identify themselves, to create the group or to join it.
 
 use quorate_driver_api::{Checkpointed, Output, Record, Recovered};
 use quorate_replicator::NodeId;
@@ -34,7 +37,7 @@ pub(crate) enum ParticipationState {
 }
 
 impl Participation {
-    /// Restores the state from the checkpoint and the log.
+    /// Restores a member with its core, or a non-member, from the checkpoint and the log.
     ///
     /// # Errors
     ///
@@ -57,6 +60,8 @@ impl Participation {
         }
         let state = match &record.identity {
             Some(identity) if identity.is_member => {
+                // The mark is Raft's metadata in a checkpoint: the term and the members. Without a
+                // checkpoint, the members are the nodes that created the group.
                 let mark = match checkpoint {
                     Some(checkpoint) => {
                         Mark::decode(&checkpoint.mark).map_err(|_| Unreadable::Checkpoint)?
@@ -67,6 +72,7 @@ impl Participation {
                 let init = CoreInit { record, base, mark, first, entries, seed: random.u64(..) };
                 ParticipationState::Member(Box::new(Core::open(config, timing, init)?))
             }
+            // A non-member stores no data, so another driver must have written this.
             _ if base > 0 || !log.entries.is_empty() => return Err(Unreadable::Log.into()),
             identity => {
                 ParticipationState::NonMember(NonMember::new(local.clone(), identity.clone()))
@@ -126,11 +132,13 @@ impl Participation {
         out: &mut Output,
     ) -> Result<(), Fault> {
         let ParticipationState::NonMember(non_member) = &mut self.state else { return Ok(()) };
+        // The hello may make this node a member, so the reply depends on the state afterwards.
         let step = non_member.receive(from, hello);
         let result = self.execute(step, hellos, out);
         match &self.state {
             _ if !hello.wants_reply => {}
             ParticipationState::NonMember(non_member) => {
+                // `false`: a reply asks for no further reply.
                 hellos.send_as_non_member(non_member, from, false, out)
             }
             ParticipationState::Member(core) => hellos.reply(core, from, hello, out),

@@ -1,4 +1,7 @@
 //! Decides which frames, reads and subscriptions a running group accepts.
+//!
+//! A *frame* is one write. A *session* numbers a writer's frames with serials, so that retries are
+//! safe. The *host* is the replication layer around the state machine.
 
 use quorate_driver_api::{DecodedBatch, ProtocolVersion};
 use quorate_replicator::limits::{
@@ -35,7 +38,10 @@ impl Admission {
         std::mem::replace(&mut self.is_storage_full, is_full) != is_full
     }
 
-    /// Checks the frames of a local call, given the `load` of all local callers.
+    /// Checks whether the group takes the frames of a call made on this node.
+    ///
+    /// `load` is what all local callers already have in flight. `agreed` is the protocol version
+    /// that the members have agreed on.
     #[inline]
     pub(crate) fn check_local(
         &self,
@@ -134,6 +140,8 @@ impl Admission {
         Ok(())
     }
 
+    /// Returns whether `frames` must be refused for lack of space. Essential frames, such as
+    /// deletes, are taken even then.
     #[inline]
     fn lacks_space_for<'a>(
         &self,
@@ -143,6 +151,8 @@ impl Admission {
         self.is_short_of_space(state) && !frames.all(|frame| state.is_essential(frame))
     }
 
+    /// Returns whether the disk is full, or whether a node without a disk (`volatile`) has reached
+    /// its memory limit for the frames that it keeps for subscribers.
     #[inline]
     pub(crate) fn is_short_of_space(&self, state: &GroupState) -> bool {
         self.is_storage_full

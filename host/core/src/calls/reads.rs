@@ -3,6 +3,9 @@
 //! All waiting reads share one read index request to the engine. Reads that arrive meanwhile share
 //! the next, because an answer is valid only for reads that began before the request. The core
 //! issues another request if one stays unanswered, but still accepts a late answer.
+//!
+//! The *engine* is the consensus protocol, and the *core* is the code that drives it. `Now` is a
+//! reading of the node's monotonic clock.
 
 mod waiting;
 
@@ -34,6 +37,7 @@ const SUSPENSION_MIN: Duration = Duration::from_millis(100);
 /// Maximum number of outstanding requests. Answers to older ones are ignored.
 const IN_FLIGHT_MAX: usize = 32;
 
+/// The reads of one group that wait at a barrier, and how fresh its state is known to be.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     /// Reads not yet covered by a request.
@@ -44,6 +48,7 @@ pub(crate) struct Reads {
     confirmed: Vec<(Index, ReadGroup)>,
     /// The earliest time of the next request.
     retry_at: Option<Now>,
+    /// The id of the latest read index request.
     last_id: u64,
     /// When the newest served request was issued.
     fresh_at: Option<Now>,
@@ -51,6 +56,7 @@ pub(crate) struct Reads {
     suspended: Duration,
     /// When the latest suspension was noticed. Earlier requests do not prove freshness.
     resumed_at: Option<Now>,
+    /// The number of reads that have no answer yet.
     count: usize,
     /// A lower bound on all deadlines, recomputed only when reached.
     earliest: Option<Now>,
@@ -85,6 +91,7 @@ impl Reads {
     /// Returns whether the local state is known to contain every write acknowledged at least
     /// `bound` before `now`.
     pub(crate) fn is_fresh(&self, now: Now, bound: Duration) -> bool {
+        // Ignore a request from before the computer was last suspended, because its age is unknown.
         let fresh_at = self.fresh_at.filter(|at| Some(*at) >= self.resumed_at);
         fresh_at.is_some_and(|at| now.saturating_sub(at) <= bound)
     }

@@ -1,4 +1,8 @@
 //! A checkpoint that the core has prepared, and that the shell must write to disk.
+//!
+//! The *host* is the replication layer around the consensus protocol (the *engine*) and the state
+//! machine. Its *core* does no I/O; its *shell* has the threads and files. A checkpoint stores
+//! key-value *pairs* in two tables: the state machine's and the host's.
 
 use bytes::Bytes;
 use quorate_driver_api::StateHash;
@@ -42,6 +46,7 @@ impl CheckpointJob {
         CheckpointWrite {
             meta: CheckpointMeta {
                 index: self.index,
+                // The store calls the host's replicated metadata its position.
                 position: self.words.into(),
                 own: self.own.into(),
                 mark: self.mark,

@@ -74,10 +74,14 @@ const EAGER_DIVISOR: u32 = 120;
 /// It also waits for this many times the duration of the last checkpoint, which bounds its cost.
 const EAGER_PAUSE_FACTOR: u32 = 50;
 
-/// While a checkpoint is being stored, a group that keeps frames applies this many bytes at full
-/// speed, or `CheckpointPolicy::log_bytes` if that is more.
+/// How many bytes a group applies at full speed while a checkpoint is being stored, unless
+/// `CheckpointPolicy::log_bytes` is more.
+///
+/// This limits only a group that keeps its frames (writes) for subscribers. They stay in memory
+/// until a checkpoint stores them, so the group must not outrun the disk.
 const UNSTORED_BYTES_MIN: u64 = 32 << 20;
-/// The rate at which the group applies further bytes. Even a slow disk can store that much.
+/// The rate, about 8 MB/s, to which a group slows down once it has applied too much during one
+/// checkpoint (see `UNSTORED_BYTES_MIN`). Even a slow disk can store that much.
 const THROTTLED_BYTES_PER_MS: u64 = 8 << 10;
 
 #[derive(Debug)]
@@ -255,18 +259,24 @@ impl Compaction {
         }
     }
 
-    /// Adapts the schedule to a group that keeps frames in its checkpoints.
+    /// Adapts the schedule to a group that keeps its frames (writes) in checkpoints, for
+    /// subscribers.
     ///
     /// The frames stay in memory until the next checkpoint, whose cost does not depend on the
     /// frames stored earlier. So checkpoints are never deferred, and their distance does not grow
     /// with the state.
     pub(crate) fn keep_frames(&mut self) {
         self.throttled_after = self.policy.log_bytes.max(UNSTORED_BYTES_MIN);
+        // Treat a state of any size as small enough that each checkpoint is worth its cost.
         self.worth = Worth::new(u64::MAX, self.state_bytes());
+        // `log_bytes_max` caps how far the distance between checkpoints grows; 0 allows no growth.
         (self.worth.ignores_cost, self.log_bytes_max) = (true, 0);
     }
 
     /// Returns when the next batch may be applied, or `None` if the group is not throttled.
+    ///
+    /// A group is throttled while a checkpoint is running, once it has applied more than
+    /// `throttled_after` bytes since that began. Each further byte adds to the delay.
     #[inline]
     pub(crate) fn throttled_until(&self, now: Now) -> Option<Now> {
         let excess = self.weight_since.checked_sub(self.throttled_after)?;
@@ -301,6 +311,8 @@ impl Compaction {
     }
 
     /// Makes a checkpoint due if deletes have freed an eighth of the state since the stored one.
+    ///
+    /// The new checkpoint is smaller, so it may fit on a peer that had no space for the stored one.
     pub(crate) fn renew_if_shrunk(&mut self, applied: Index) {
         if self.state_bytes() < self.stored_state_bytes / 8 * 7 {
             self.hurry(Urgency::Now, applied);

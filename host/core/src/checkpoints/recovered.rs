@@ -1,4 +1,8 @@
-//! A stored checkpoint in the form that a core restores.
+//! A stored checkpoint in the form that a core (the replica of one group) restores.
+//!
+//! A checkpoint has two tables of key-value pairs. `machine` has the state machine's data, and
+//! `host` that of the replication layer, such as sessions. A *pin* is a view of a checkpoint that
+//! stays unchanged while newer ones are written.
 
 use bytes::Bytes;
 use quorate_replicator::{CheckpointReader, RestoreError};
@@ -42,7 +46,8 @@ impl RecoveredCheckpoint {
         )
     }
 
-    /// Starts reading a pinned checkpoint at its first pair.
+    /// Opens a reader at the start of each table of a pinned checkpoint. Each reader tracks its
+    /// progress, and ends with an error if the pairs do not match the checkpoint's hash.
     pub fn new(pin: Pin) -> Self {
         Self {
             meta: pin.meta().clone(),

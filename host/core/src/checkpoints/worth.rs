@@ -21,6 +21,8 @@ pub(super) struct Worth {
 }
 
 impl Worth {
+    /// Starts as if a state of `state_bytes` had just been stored. Up to a state size of
+    /// `small_bytes`, every timed checkpoint is worth its cost.
     pub(super) const fn new(small_bytes: u64, state_bytes: u64) -> Self {
         Self {
             small_bytes,

@@ -1,4 +1,9 @@
 //! The core's part in letting the code of an application change between two starts.
+//!
+//! After a code change, replaying the log could compute other values than the previous build did. A
+//! single node has no peer to compare with, so it records its *results*: the values that commands
+//! have computed since the last checkpoint. The next build adopts them. The *core* is the replica
+//! without I/O; the *shell* calls it once per *turn* of the event loop, and writes the files.
 
 use quorate_driver_api::RetainedLog;
 use quorate_replicator::application::Application;
@@ -38,6 +43,7 @@ impl<C: Responders> HostCore<C> {
     /// Before the next turn, the shell must check that this build loses none of the fields in that
     /// snapshot.
     pub fn newly_restored(&mut self) -> Option<&dyn Application> {
+        // Clear the flag, and return `None` if it was not set.
         std::mem::take(&mut self.is_newly_restored).then_some(())?;
         self.application()
     }
@@ -51,12 +57,14 @@ impl<C: Responders> HostCore<C> {
         // A single node takes no checkpoint during the replay. It could store values that the
         // previous build's results will replace, or that the replay will refuse.
         self.checkpoints.held_until = if self.is_alone() { past.end } else { 0 };
-        // `taken_at` waits for a checkpoint, so it stays unset in offline work, which stores none
-        // before it hands the state over.
+        // Adopted values exist only in memory, so request a checkpoint at their index, `taken_at`.
+        // Offline work stores no checkpoint before it hands the state over, so it leaves that
+        // unset.
         let taken = past.taken.as_ref().filter(|it| !it.values.is_empty());
         self.taken_at = taken.filter(|_| self.checkpoints.schedule.stores()).map(|it| it.index);
         self.checkpoints.schedule.request(self.taken_at.unwrap_or(0));
         let checkpoint = self.is_alone().then(|| self.checkpoints.on_disk());
+        // `Index::MAX` stands for a results file that an earlier run may have left.
         self.state.recorder = Recorder { past: Some(past), checkpoint, recorded: Some(Index::MAX) };
     }
 
@@ -91,6 +99,7 @@ impl<C: Responders> HostCore<C> {
         let Recorder { past: Some(past), checkpoint, recorded } = &mut self.state.recorder else {
             return;
         };
+        // Settled: all log writes are durable, and no decided batch waits to be applied.
         let is_settled =
             self.log.durable() == self.engine.last_seq() && !self.engine.has_deliveries();
         if is_settled && self.status.has_been_ready() {
@@ -98,9 +107,12 @@ impl<C: Responders> HostCore<C> {
             // of the log may never have been decided.
             (past.end, self.checkpoints.held_until) = (past.end.min(applied), 0);
         }
+        // Once a checkpoint has the adopted values, tell the engine that replaying the older log
+        // may give other values. A new member then gets a snapshot instead.
         if self.taken_at.take_if(|index| *index <= self.checkpoints.on_disk()).is_some() {
             self.engine.set_retained_log(RetainedLog { tag_at: &|_| None, may_be_outdated: true });
         }
+        // Only a single node records results. One that has gained peers deletes its file.
         *checkpoint = is_alone.then(|| self.checkpoints.on_disk());
         if !is_alone && recorded.take().is_some() {
             self.results = Some(None);

@@ -1,4 +1,8 @@
 //! The core's part in a driver switch.
+//!
+//! A *driver* is a consensus protocol, and the *core* is the replica of one group. In a switch, the
+//! core replays its log offline, and *hands over* its state to the next driver. A *timeline*
+//! identifies one history of the data; a recovery *forks* a new one, because it may lose writes.
 
 use quorate_replicator::{Timeline, planted};
 
@@ -35,12 +39,17 @@ impl<C: Responders> HostCore<C> {
         self.leave(true, Some(timeline))
     }
 
+    /// Stops the replica, and returns its state for the next driver.
+    ///
+    /// Fails if other nodes may have decided more, unless `anyway` is set. With `fork`, the state
+    /// continues in that new timeline.
     fn leave(mut self, anyway: bool, fork: Option<Timeline>) -> Result<HandOver, HandOverError> {
         if let Some(cause) = self.faulted() {
             return Err(HandOverError::Faulted { cause: cause.to_owned() });
         }
         assert!(self.log.is_volatile(), "a hand-over requires volatile writes");
         assert!(!self.engine.has_deliveries(), "all decided batches are applied");
+        // The reason why this node may lack decided batches, if there is one.
         let missing = self.engine.get().knows_all().err();
         if let Some(missing) = &missing
             && !anyway
@@ -52,8 +61,10 @@ impl<C: Responders> HostCore<C> {
         let members = status.members.into_iter().chain(status.learners);
         let left_behind = members.filter(|member| *member != node).collect();
         // A recovery also applies entries that may never have reached a quorum, so the applied
-        // index does not show what was decided.
+        // index does not show what was decided. Use the last index that a checkpoint covers, or
+        // whose history hash the log records (`witnessed`).
         let decided = self.checkpoints.schedule.stored().max(self.state.witnessed());
+        // A deliberate bug that tests can switch on, to check that they detect it.
         planted!(RecoveryTrustsTail, decided = self.state.applied());
         fork.map(|timeline| hand_over::fork(&mut self.state, timeline)).transpose()?;
         HandOver::new(self.state, node, (missing, decided), left_behind)

@@ -1,5 +1,9 @@
 //! Connects [`Integrity`] with the shell and with the rest of the core. This module decides nothing
 //! itself.
+//!
+//! `Integrity` decides what a replica does when application code panics, or when its state differs
+//! from that of its peers. The *core* is the replica without I/O. It asks the *shell* for I/O
+//! through `Effects`.
 
 use quorate_driver_api::Now;
 use quorate_replicator::{AdminError, Position};
@@ -169,11 +173,13 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
+    /// Executes the actions that `Integrity` has queued, or passes them to the shell in `effects`.
     #[cold]
     fn perform_actions(&mut self, effects: &mut Effects<C>) {
         let (integrity, replica) = self.split();
         for action in integrity.take_actions(replica) {
             match action {
+                // The note is the file that records the group's panics and state differences.
                 Action::StoreNote(note) => effects.note = Some(note),
                 Action::Send(sent) => effects.sends.push(sent),
                 Action::Answer(responder, answer) => {
@@ -183,6 +189,8 @@ impl<C: Responders> HostCore<C> {
                 Action::FailCalls(refusal) => self.fail_calls(&refusal),
                 Action::Stop(stopped) => self.stop(&stopped, effects),
                 Action::StoreCheckpoint(mut job) => {
+                    // Attach the database's exported content, if any, and the check that the state
+                    // is fit to store.
                     (job.export, job.review) = (self.jobs.export.take(), self.integrity.review());
                     effects.checkpoint = Some(*job);
                 }
@@ -191,7 +199,9 @@ impl<C: Responders> HostCore<C> {
                     self.checkpoints.schedule.abandon();
                 }
                 Action::PostponeSnapshot => self.engine.postpone_snapshot(),
+                // Check whether the operator has approved skipping the command that panics.
                 Action::ReadApproval => effects.reads_approval = true,
+                // Rebuild the state from disk.
                 Action::Rewind => effects.rewinds = true,
             }
         }

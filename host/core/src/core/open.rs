@@ -1,4 +1,7 @@
 //! Builds the parts of a core from stored data.
+//!
+//! A *core* is the replica of one group, without I/O. Its *engine* runs the consensus protocol,
+//! which a *driver* supplies. An *application* is the user's replicated types or database.
 
 use bytes::Bytes;
 use quorate_driver_api::{
@@ -52,6 +55,10 @@ impl<C: Responders> HostCore<C> {
         let Start { members, incarnation, seed, machine, checkpoint, log } = start;
         let CoreConfig { group, node, .. } = config;
         let mut state = GroupState::new(group, FIRST_EPOCH, machine, config.sessions);
+        // Restore the state. `known` is what the engine learns about the checkpoint, and `pieces`
+        // are the index ranges by which the log is trimmed. A checkpoint without replicated
+        // metadata (`words`) is a placeholder for a lost state, which a peer's snapshot must
+        // replace.
         let (mut known, mut pieces) = (None, Vec::new());
         let is_state_lost = checkpoint.as_ref().is_some_and(|it| it.words.is_empty());
         if let Some(stored) = checkpoint.filter(|it| it.index > 0 || !is_state_lost) {
@@ -61,6 +68,8 @@ impl<C: Responders> HostCore<C> {
                 pieces = state.restore(stored)?;
             }
         } else {
+            // Without a checkpoint, remember the empty state. Skipping a command that panics
+            // rebuilds the state from it.
             catch_panic(|| state.keep_origin()).map_err(|panic| OpenError::Replay {
                 problem: format!("the empty state machine panicked in a checkpoint: {panic}"),
             })?;
@@ -82,6 +91,8 @@ impl<C: Responders> HostCore<C> {
             schedule.keep_frames();
         }
 
+        // A new group can start at the newest protocol version. It is not new if it has applied a
+        // batch, or has logged one of a version that keeps no frames for subscribers.
         let is_older = |entry: &Entry| match &entry.body {
             Body::Frames(bytes) => batch_protocol(bytes).is_none_or(legacy::lacks_kept_frames),
             _ => false,
@@ -91,11 +102,13 @@ impl<C: Responders> HostCore<C> {
         let mut batcher = Batcher::new(&config);
         batcher.upgrade.fit(state.keeps_frames(), may_be_new);
 
+        // Note which entries an earlier process may already have applied, and open the engine.
         let attempts = Attempts::new(state.applied(), &log.entries);
         let mut out = Output::default();
         let opening = Opening { group, node, members, incarnation, seed, checkpoint: known, log };
         let refused = |problem| OpenError::Driver { driver: D::NAME.into(), problem };
         let mut engine = driver.open(driver_config, opening, &mut out).map_err(refused)?;
+        // Members can compare snapshots only if equal content gives equal bytes ("canonical").
         if engine.compares_snapshots()
             && state.has_database()
             && !state.database().has_canonical_snapshots()
@@ -115,6 +128,7 @@ impl<C: Responders> HostCore<C> {
         let clock = GroupClock::new(&*engine, config.log_time_drift_max, state.log_time(), now);
         let mut status = Status::new(group, node, D::NAME, engine.status(), now);
         status.membership = engine.membership();
+        // The reason why the members cannot compare their states on request, if there is one.
         let not_comparable = if state.application().is_none() {
             Some("the program has no types and no database; the history hash covers keys")
         } else {

@@ -1,4 +1,6 @@
 //! Queries of the shell: status, measurements, position and decided batches.
+//!
+//! The *core* is the replica of one group, without I/O. The *shell* runs it, and does the I/O.
 
 use std::sync::Arc;
 
@@ -102,11 +104,14 @@ impl<C: Responders> HostCore<C> {
     pub fn update_metrics(&self, metrics: &mut GroupMetrics) {
         self.meter.write_counters(metrics);
         metrics.leader_changes = self.status.leader_changes;
+        // `None` selects the undecided writes of local callers, not those forwarded by a peer.
         metrics.pending_bytes = self.pool.load(None).bytes as u64;
         metrics.unapplied_batches = self.status.decided().saturating_sub(self.state.applied());
         metrics.pending_reads = self.reads.count() as u64;
         metrics.subscriptions = self.subscriptions.len() as u64;
         metrics.kept_bytes = self.state.kept_bytes();
+        // The state machine asks to keep frames for subscribers, but the group's protocol version
+        // is too old for that.
         metrics.drops_frames = self.state.keeps_frames()
             && self.state.has_batches()
             && legacy::lacks_kept_frames(self.agreed_protocol());

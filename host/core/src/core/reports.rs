@@ -1,4 +1,7 @@
 //! Reports from the shell: packets, durable writes, log reads, checkpoints and snapshots.
+//!
+//! The *core* is the replica of one group, and the *shell* does its I/O. The *engine* is the
+//! consensus protocol inside the core.
 
 use quorate_driver_api::{Admin, Input, Now};
 use quorate_replicator::{Event as Published, NodeId, RestoreError};
@@ -78,7 +81,8 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Queues an engine input, such as a message, a snapshot event or an admin request.
+    /// Queues an engine input, such as a message, a snapshot event or an admin request. Other parts
+    /// of the core first take note of the inputs that concern them. A stopped core drops the input.
     pub fn input(&mut self, input: Input) {
         if !self.is_stopped() {
             if let Input::Peer { node, alive } = input {
@@ -95,12 +99,15 @@ impl<C: Responders> HostCore<C> {
                 Input::Peer { node, alive: false } => {
                     self.batcher.upgrade.peer_down(node);
                     if self.status.proposer() == Some(node) {
-                        // Slow disks no longer explain why frames wait.
+                        // Reset the timeouts for resending forwarded writes. They may have grown to
+                        // allow for slow disks, but the proposer is now down.
                         self.pool.patience = Default::default();
                     }
                 }
                 _ => {}
             }
+            // If other groups share the network links (`rivals`), tell the engine at once that
+            // forwarded writes wait for this peer.
             if let Input::Peer { node, alive: false } = input
                 && self.pool.share.rivals.groups > 0
             {
@@ -141,7 +148,8 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// See [`Engine::compares_snapshots`](quorate_driver_api::Engine::compares_snapshots).
+    /// Returns whether the members compare the hashes of their snapshots. See
+    /// [`Engine::compares_snapshots`](quorate_driver_api::Engine::compares_snapshots).
     pub fn compares_snapshots(&self) -> bool {
         self.engine.get().compares_snapshots()
     }

@@ -1,4 +1,6 @@
 //! Calls from clients: proposals, reads, subscriptions and admin requests.
+//!
+//! The *core* is the replica of one group, without I/O. A *frame* is one proposed write.
 
 use bytes::Bytes;
 use quorate_driver_api::{Admin, Now, ProtocolVersion};
@@ -64,6 +66,7 @@ impl<C: Responders> HostCore<C> {
     /// Returns the error that proposing the frames would produce.
     pub fn admits(&self, frames: &[HashedFrame]) -> Result<(), ProposeError> {
         if let Some(stopped) = self.integrity.refusal() {
+            // The replica is closed or has faulted. `false` says that no frame was submitted.
             return Err(stopped.propose_error(false));
         }
         // This node takes no writes while a member runs a build that is too old. That member could
@@ -71,6 +74,7 @@ impl<C: Responders> HostCore<C> {
         if let Some(cause) = self.batcher.upgrade.hold.cause() {
             return Err(ProposeError::Unreachable { problem: cause.to_string() });
         }
+        // `None` selects the undecided frames of local callers, not those forwarded by a peer.
         let (load, protocol) = (self.pool.load(None), self.agreed_protocol());
         self.admission.check_local(frames, load, &self.state, protocol)
     }

@@ -1,4 +1,7 @@
 //! The core's part in sharing the disk: the space that the group needs, and what it can free.
+//!
+//! The *core* is the replica of one group, and its *engine* is the consensus protocol. An
+//! *application* is the user's replicated types or database.
 
 use quorate_driver_api::{Input, Now};
 use quorate_storage::Index;
@@ -60,6 +63,7 @@ impl<C: Responders> HostCore<C> {
             && !self.log.is_installing()
             && self.engine.request_snapshot();
         if waits {
+            // Wake the engine, which may be idle, so that it sends the request.
             self.engine.queue(Input::Waiting);
         }
         waits

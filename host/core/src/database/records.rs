@@ -1,4 +1,5 @@
-//! The pairs that the host commits in a database. Their keys and formats are stored.
+//! The *records*: key-value pairs that the node commits in an application's database, together with
+//! its content. Their keys and formats are on disk, so they must not change.
 //!
 //! ```text
 //!   c           the checksum of all others, which the state machine computes and checks
@@ -69,10 +70,12 @@ pub(crate) fn omission_record(index: Index, slots: Option<&[u32]>) -> Pair {
 pub(crate) enum RecordsError {
     #[error(transparent)]
     Malformed(#[from] msgpack::DecodeError),
+    /// The records have a format that this build does not know.
     #[error("a newer version may have written them")]
     UnknownFormat,
     #[error("a key has the wrong length")]
     KeyLength,
+    /// The head is missing: the record with the database's position in the log.
     #[error("the position is missing")]
     NoHead,
 }

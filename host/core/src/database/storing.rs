@@ -1,4 +1,7 @@
 //! Stores the checkpoints of a database, and installs exports in it.
+//!
+//! An *export* is a checkpoint with the whole content of an application's database, stored in
+//! chunks. Installing one replaces the content, as when a node receives a snapshot.
 
 use std::io;
 

@@ -1,4 +1,7 @@
 //! The conditions under which this node approves a change proposal.
+//!
+//! A *change proposal* asks to change the set of validators, and needs their signed approvals. A
+//! *height* is the index of a decided batch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,8 +29,10 @@ const JOIN_LAG_MAX: u64 = 256;
 /// The reason why this node cannot approve a change proposal.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Blocker {
+    /// Waiting does not help, so the node refuses.
     #[error(transparent)]
     Permanent(#[from] Objection),
+    /// The node may be able to approve later.
     #[error(transparent)]
     Temporary(#[from] Delay),
 }
@@ -35,12 +40,15 @@ pub(super) enum Blocker {
 /// Why this node refuses a change proposal, judged against its current validator set.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Objection {
+    /// The change cannot be applied to the current validators.
     #[error(transparent)]
     Invalid(#[from] ChangeError),
+    /// A public key in the change cannot be used.
     #[error("{0}; generate another key")]
     UnusableKey(#[from] UnusableKey),
     #[error("{0} is not a validator: only validators can approve a change")]
     NotValidator(NodeId),
+    /// This node lacks the signing key that is registered for it.
     #[error(transparent)]
     OwnKey(#[from] KeyError),
     #[error(transparent)]
@@ -52,6 +60,7 @@ pub(crate) enum Objection {
 pub(super) enum Delay {
     #[error("this node does not know the heights of its peers yet")]
     UnknownHeights,
+    /// This node objects, but lags. The objection, `source`, may vanish once it has caught up.
     #[error(
         "this node is at height {height} and its peers are at {peers}, so its validator set may \
          be out of date: {source}"
@@ -61,8 +70,10 @@ pub(super) enum Delay {
     OtherChange,
     #[error("no contact with the joining node {0}: start it, and check its address and its logs")]
     NoContact(NodeId),
+    /// The node to add is too far behind `own`, the height of this node.
     #[error("{node} is at height {height} and must first catch up to {own}")]
     JoiningNodeBehind { node: NodeId, height: u64, own: u64 },
+    /// Too few of the validators after the change are available to form a quorum.
     #[error(
         "the change would stop the cluster: afterwards {} are needed, and there are no votes from \
          {}; first start or remove the validators that do not vote",
@@ -90,7 +101,10 @@ impl Preconditions {
         self.followers.remove(&follower);
     }
 
-    /// Checks that this node, which is `lag` heights behind, can approve `change_proposal` now.
+    /// Checks that this node can approve `change_proposal` now.
+    ///
+    /// `lag` is how many heights this node is behind its peers, or `None` if it does not know yet.
+    /// `votes` says whether it currently takes part in voting.
     pub(super) fn check(
         &self,
         change_proposal: &ChangeProposal,
@@ -101,6 +115,8 @@ impl Preconditions {
         let Some(lag) = lag else {
             return Err(Delay::UnknownHeights.into());
         };
+        // Compute the validators after the change. An objection is final only if this node is up to
+        // date, because it may otherwise judge by an old validator set.
         let changed = check_valid(change_proposal, view, keys).map_err(|problem| {
             let height = view.mark.height;
             match lag {
@@ -115,6 +131,7 @@ impl Preconditions {
         if view.mark.is_changing() {
             return Err(Delay::OtherChange.into());
         }
+        // Each new validator must be in contact, and must have caught up.
         change_proposal.changes().iter().try_for_each(|change| match change {
             ValidatorChange::Add { validator, .. } => {
                 self.check_joining(NodeId::new(validator.node), view).map_err(Blocker::Temporary)
