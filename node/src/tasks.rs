@@ -17,7 +17,7 @@ pub(crate) type Stop = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// The failure of a task, which ends `serve`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TaskError {
-    /// The application's error need not be `Send`, so only its message leaves the task.
+    /// The task has returned an error. That error need not be `Send`, so only its message is kept.
     #[error("{message}")]
     Failed { message: String },
     #[error(transparent)]

@@ -1,4 +1,8 @@
 //! Admin requests, such as membership changes, leader transfers and backups.
+//!
+//! A *frame* is one write, and a *group* is one instance of consensus, which orders frames in
+//! *batches*. A *driver* is the consensus protocol. A *cursor* is a subscriber's bookmark in the
+//! log. The parameter `within` is always a timeout.
 
 use std::fmt;
 use std::pin::Pin;
@@ -108,7 +112,10 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
         Err(AdminError::Refused { reason: lacks("elections on request") })
     }
 
-    /// Compares the replicated values, or the database, of all members of a group at one index.
+    /// Checks that all members of `group` have the same application state at one log index.
+    ///
+    /// It compares the values of the application's replicated types, or its database. This finds
+    /// nondeterministic code even if all replies were equal.
     ///
     /// # Errors
     ///
@@ -142,10 +149,11 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
         Err(AdminError::Refused { reason })
     }
 
-    /// Captures the state of all groups at one instant, and returns it for a backup.
+    /// Captures the state of all groups at one instant, and returns a source from which to read it.
     ///
-    /// `within` limits each wait, such as that for a fresh state or for a group that is starting,
-    /// but not the reads from the source. The source must be used in a tokio runtime.
+    /// `request` says how fresh the state must be, and where the previous backup ends. `within`
+    /// limits each wait, such as that for a fresh state or for a group that is starting, but not
+    /// the reads from the source. The source must be used in a tokio runtime.
     ///
     /// # Errors
     ///
@@ -163,10 +171,12 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
         Err(BackupSourceError::new(lacks("backups")))
     }
 
-    /// Returns the id of the cluster's history, to store beside a cursor.
+    /// Returns the id of the cluster's history: the sequence of frames in which a cursor is valid.
+    ///
+    /// Store it beside a cursor, to notice later that the cursor belongs to another history.
     ///
     /// The id is derived from the first decided frames. If there are none yet, the node creates
-    /// some by opening and closing a session, which needs a quorum.
+    /// some by opening and closing a writer's session, which needs a quorum.
     ///
     /// # Errors
     ///
@@ -181,10 +191,12 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
         Err(ReadError::NoHistoryId)
     }
 
-    /// Pins the newest durable checkpoint of the group of `shard` until the result is dropped.
+    /// Returns the newest durable checkpoint of the group that has the namespace `shard`. It stays
+    /// readable and unchanged (*pinned*) until the result is dropped.
     ///
-    /// Use it to recover from [`Compacted`](crate::SubscribeError::Compacted), or to read a large
-    /// state consistently without blocking writes.
+    /// Use it to recover from [`Compacted`](crate::SubscribeError::Compacted), where the log no
+    /// longer has a subscriber's next frame, or to read a large state consistently without blocking
+    /// writes.
     ///
     /// # Errors
     ///
@@ -198,7 +210,8 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
         Err(ReadError::NoCheckpoint)
     }
 
-    /// Returns a stream of this node's future events.
+    /// Returns a stream of this node's future events, such as changes of the leader. The default
+    /// stream ends at once.
     fn events(&self) -> EventStream {
         Box::pin(NoEvents)
     }
@@ -229,7 +242,8 @@ pub trait Admin: fmt::Debug + Send + Sync + 'static {
 
     /// Returns the decided batches after index `after` that changed the group's members, in order.
     ///
-    /// A verifier needs them to check later batches.
+    /// The proof of a batch is signed by the members of its time. A verifier therefore needs these
+    /// batches to learn whose signatures count for later ones.
     ///
     /// # Errors
     ///
@@ -254,10 +268,12 @@ pub(crate) struct Unsupported;
 
 impl Admin for Unsupported {}
 
+/// Returns the reason with which a default method of `Admin` refuses the feature `what`.
 fn lacks(what: &str) -> String {
     format!("this replicator offers no {what}")
 }
 
+/// An event stream that ends at once, for a driver without events.
 struct NoEvents;
 
 impl Stream for NoEvents {

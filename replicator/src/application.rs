@@ -1,4 +1,7 @@
 //! Hooks with which the host handles panics and nondeterminism in replicated types or a database.
+//!
+//! The *host* is the node's runtime, which calls the state machine. A *replicated type* is a Rust
+//! type of the application whose values the cluster stores. A *build* is a version of the program.
 
 mod edit;
 mod read_gate;
@@ -14,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Frame, Position, RestoreError, TimelineId};
 
-/// The maximum size in bytes of `Application::results`, for each group.
+/// The maximum size in bytes, for each group, of the changed values that `Application::results`
+/// encodes so that the next build of the program need not recompute them from the log.
 pub const RESULTS_BYTES_MAX: usize = 64 << 10;
 
 /// A state machine that runs code of the application.
@@ -71,22 +75,25 @@ pub trait Application {
 
     /// Encodes the values that have changed since the stored checkpoint at index `checkpoint`.
     ///
-    /// A single node saves these *results* for the next build of the program, whose code might
-    /// compute other values when it replays the log.
+    /// A node without peers saves these *results* for the next build of the program, whose code
+    /// might compute other values when it replays the log.
     ///
-    /// Returns the index after which the changes are included, and the encoding. The index is
-    /// usually `checkpoint`. It is later if the values have exceeded [`RESULTS_BYTES_MAX`].
+    /// Returns a log index and the encoding, which has the changes after that index. The index is
+    /// usually `checkpoint`. It is later if all changes would have exceeded [`RESULTS_BYTES_MAX`].
     fn results(&mut self, checkpoint: u64) -> (u64, Vec<u8>) {
         (checkpoint, Vec::new())
     }
 
-    /// Returns how this program's types differ from the values that another build has encoded with
-    /// `results`. Fails if this program cannot decode them.
+    /// Checks the values that an earlier build has saved with `results`, without adopting them.
+    ///
+    /// Returns how this program's types differ from those values, such as fields that it would
+    /// drop. Fails if this program cannot decode the values.
     fn judge_results(&self, _values: &[u8]) -> Result<Vec<Edit>, RestoreError> {
         Ok(Vec::new())
     }
 
-    /// Overwrites the machine's values with those that another build has encoded with `results`.
+    /// Adopts the values that an earlier build has saved with `results`. They overwrite the state
+    /// machine's values, which this program's code may have computed differently from the log.
     /// Fails if this program cannot decode them.
     fn take_results(&mut self, _values: &[u8]) -> Result<(), RestoreError> {
         Ok(())

@@ -1,4 +1,8 @@
-//! The trait that a driver implements, and on which sessions and services build.
+//! The trait that a driver (a consensus protocol) implements, and on which sessions build.
+//!
+//! A *frame* is one write to a namespace, which the API calls a *shard*. Each namespace is in one
+//! *group*, an instance of consensus; unless it has moved, that is the *home group* to which its
+//! name hashes. A *session* gives frames serial numbers, so that a retry is applied only once.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,12 +29,13 @@ use crate::{
 /// stream ends once every frame has a result.
 pub type Proposals<'a> = BoxStream<'a, Vec<(usize, Result<Decision, ProposeError>)>>;
 
-/// Implements [`Backend::propose_each`] with one call for each frame.
+/// Implements [`Backend::propose_each`] with one concurrent call of `propose` for each frame.
 pub fn propose_separately<B: Backend + ?Sized>(
     backend: &B,
     frames: Vec<Frame>,
     within: Duration,
 ) -> Proposals<'_> {
+    // One item of the stream may hold all results. `ready_chunks` panics on a capacity of 0.
     let count = frames.len().max(1);
     let propose = |(index, frame)| backend.propose(frame, within).map(move |it| (index, it));
     FuturesUnordered::from_iter(frames.into_iter().enumerate().map(propose))
@@ -115,7 +120,8 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`ReadError::Forgotten`] if the session has ended or has settled the serial.
+    /// [`ReadError::Forgotten`] if the session has ended, or has *settled* the frame: its writer
+    /// has reported that it received the decision, so the group no longer keeps it.
     ///
     /// # Cancel safety
     ///
@@ -127,11 +133,12 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         within: Duration,
     ) -> Result<Decision, ReadError>;
 
-    /// As [`Replicator::subscribe`](crate::Replicator::subscribe).
+    /// Passes the accepted frames in `scope` to `handler`, in order, starting at the cursor `from`.
+    /// [`Replicator::subscribe`](crate::Replicator::subscribe) has the details.
     ///
     /// # Errors
     ///
-    /// As `Replicator::subscribe`.
+    /// As for `Replicator::subscribe`.
     ///
     /// # Cancel safety
     ///
@@ -145,9 +152,9 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
 
     /// Waits until this node's state for the group of `shard` is as fresh as `level` requires.
     ///
-    /// Returns the applied position. Concurrent reads share one confirmation round. If the
-    /// namespace has [moved](crate::Moved), the barrier follows it, and the position is in the
-    /// group that has it now.
+    /// Returns the log position that the node has applied. Concurrent reads share one confirmation
+    /// from the quorum. If the namespace has [moved](crate::Moved), the barrier follows it, and the
+    /// position is in the group that has it now.
     ///
     /// # Errors
     ///
@@ -206,8 +213,9 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
 
     /// Returns how long a session waits for a decision before it first retries a frame for `shard`.
     ///
-    /// `within` is the timeout of the whole call. Each further try waits twice as long. The default
-    /// returns `within`, so the session makes a single try.
+    /// A short first try lets a client leave a node that has stopped answering. `within` is the
+    /// timeout of the whole call. Each further try waits twice as long. The default returns
+    /// `within`, so the session makes a single try.
     fn first_try(&self, shard: &ShardKey, within: Duration) -> Duration {
         let _ = shard;
         within
@@ -230,10 +238,10 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         Instant::now()
     }
 
-    /// Returns `Pending` if the calling task has run for so long that other tasks need a turn.
+    /// Returns `Pending` if the calling async task has run for so long that it should yield.
     ///
-    /// Reads that need no barrier call this, because they would otherwise never yield. The default
-    /// is always ready.
+    /// A read of local state never waits, so a loop of such reads would starve other tasks. These
+    /// reads therefore call this method. The default is always ready.
     fn poll_budget(&self, context: &mut Context<'_>) -> Poll<()> {
         let _ = context;
         Poll::Ready(())
@@ -244,9 +252,12 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         self.status().groups.into_iter().find(|status| status.group == group)
     }
 
-    /// Returns the newest protocol version of any group, if one is known. All groups have the same
-    /// members, so every member supports that version. Override this method to avoid copying all
-    /// groups.
+    /// Returns the newest protocol version (the version of the data formats) of any group, if
+    /// known.
+    ///
+    /// A group moves to a version only once its members support it, and all groups have the same
+    /// members. Every member therefore supports the result. Override this method to avoid copying
+    /// the status of all groups.
     fn newest_protocol(&self) -> Option<u8> {
         self.status().groups.iter().filter_map(|group| group.protocol).max()
     }
@@ -260,7 +271,8 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
 
     /// Returns a new signer if the groups require signed frames.
     ///
-    /// Frames must use the signer's session. [`Session`](crate::Session) does this automatically.
+    /// A signer holds the key of one session, and frames must use that session's id.
+    /// [`Session`](crate::Session) does this automatically.
     ///
     /// # Errors
     ///
@@ -270,13 +282,18 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns a handle without the privileges of the embedding program, or `None` if this handle
-    /// has no such privileges. A server uses the returned handle for the requests of its clients.
+    /// has no such privileges.
+    ///
+    /// The program that embeds a node may make requests that remote clients may not. A server uses
+    /// the returned handle for the requests of its clients, so that they do not gain these
+    /// privileges.
     fn unprivileged(&self) -> Option<Arc<dyn Backend>> {
         None
     }
 }
 
-/// Candidate names per group when searching for a shard of each. Enough for `GROUPS_MAX` groups.
+/// How many candidate names, per group, `shard_of_each_group` hashes to find a namespace in every
+/// group. This is enough for any number of groups up to `GROUPS_MAX`.
 const NAMES_TRIED: usize = 64;
 
 /// Finds a namespace of each group, for every [`Backend`].
@@ -294,16 +311,20 @@ pub trait BackendExt: Backend {
             ShardKey::new(SYSTEM_ORG, &number.to_string()).expect("both names are valid")
         };
         let names = (0..groups * NAMES_TRIED).map(name);
+        // Keep the first name that hashes to each home group.
         let home = names.filter(|shard| seen.insert(self.group(shard))).take(groups);
         // No name hashes to a group that was added later, so address a key to each one explicitly.
         let added = status.groups.iter().skip(groups).take(status.added_groups as usize);
         home.chain(added.map(|added| name(0).in_group(added.group))).collect()
     }
 
-    /// Like [`shard_of_each_group`](Self::shard_of_each_group), for the
-    /// [active groups](Status::active_groups) only.
+    /// Like [`shard_of_each_group`](Self::shard_of_each_group), for the [active
+    /// groups](Status::active_groups) only. This omits groups that were added to the configuration,
+    /// but that this node has not joined yet.
     fn shard_of_each_active_group(&self) -> Vec<ShardKey> {
         let mut shards = self.shard_of_each_group();
+        // Home groups are always active. The keys of added groups come last, and only they have an
+        // explicit group address, so without such a key there is nothing to filter.
         if shards.last().is_some_and(|shard| shard.address().is_some()) {
             let active: BTreeSet<_> = self.status().active_groups().map(|it| it.group).collect();
             shards.retain(|shard| active.contains(&self.group(shard)));

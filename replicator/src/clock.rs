@@ -94,6 +94,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 #[derive(Clone, Copy, Debug)]
 pub struct MonotonicClock {
     began: Instant,
+    /// The value of `uptime` at `began`. Unlike `Instant`, it also counts time in suspension.
     uptime_at_begin: Duration,
 }
 
@@ -115,6 +116,8 @@ impl Clock for MonotonicClock {
         self.began.elapsed()
     }
 
+    /// Returns the time since this clock's creation that `uptime` has counted and `Instant` has
+    /// not. That difference is the time for which the machine was suspended.
     fn suspended(&self) -> Duration {
         uptime().saturating_sub(self.uptime_at_begin).saturating_sub(self.now())
     }
@@ -124,6 +127,7 @@ impl Clock for MonotonicClock {
 fn uptime() -> Duration {
     #[cfg(target_os = "linux")]
     let clock = ClockId::Boottime;
+    // On macOS, the monotonic clock includes suspension; on Linux, it does not.
     #[cfg(not(target_os = "linux"))]
     let clock = ClockId::Monotonic;
     Duration::try_from(clock_gettime(clock)).unwrap_or_default()

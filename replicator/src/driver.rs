@@ -160,6 +160,7 @@ impl Registry {
     /// Opens a node with the driver called `name`.
     ///
     /// `config` is its `[driver.NAME]` table in any serde format; `None` selects the defaults.
+    /// `env` is what the node provides to the driver, and `machine` applies the decided writes.
     ///
     /// # Errors
     ///

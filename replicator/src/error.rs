@@ -49,7 +49,8 @@ pub enum ProposeError {
         /// The limit that was reached.
         limit: u64,
     },
-    /// The node has no space for new frames. Voting, reads and compaction continue.
+    /// The node has no disk space, memory or file descriptors for new frames. Voting, reads and
+    /// compaction continue.
     #[error(
         "the disk or the memory of this node is full, or it has too many open files; if this \
          lasts, enlarge the volume, delete keys or files outside the data directory, `release` the \
@@ -79,8 +80,9 @@ pub enum ProposeError {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The session is not open, has ended, or has settled this serial. This attempt had no effect,
-    /// but an earlier attempt of the same frame may have been decided and forgotten.
+    /// The writer's session is not open, has ended, or has settled this frame's serial number,
+    /// which means that the writer has confirmed receiving its decision. This attempt had no
+    /// effect, but an earlier attempt of the same frame may have been decided and forgotten.
     #[error(
         "the session is not open, or this serial number is already settled; open a new session"
     )]

@@ -1,4 +1,4 @@
-//! Frames, their decisions, and their places in the log.
+//! Frames (proposed writes), their decisions, and their positions in the log.
 
 pub(crate) mod call_signature;
 pub(crate) mod consistency;

@@ -8,8 +8,9 @@ use std::time::Duration;
 /// The timeout of a call that does not set its own. It is long enough for a leader election.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum bytes of frames that one group [keeps for subscribers](crate::Stateless) on a node with
-/// durability `memory`. At this limit, the node refuses writes until the program releases frames.
+/// Maximum bytes of accepted writes (frames) that one group [keeps for
+/// subscribers](crate::Stateless) on a node with durability `memory`, which has no disk. At this
+/// limit, the node refuses writes until the program releases old frames, which deletes them.
 pub const KEPT_IN_MEMORY_BYTES_MAX: u64 = 256 << 20;
 
 /// Largest payload of one frame, in bytes, unless the cluster's genesis says otherwise.

@@ -1,4 +1,7 @@
 //! The state machine, which applies accepted frames.
+//!
+//! A *frame* is one write. The *host* is the node's runtime, which calls one state machine for each
+//! consensus group.
 
 use std::any::Any;
 use std::fmt;
@@ -194,14 +197,17 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// The result must be the same on all nodes, and must never change back to `false`. A database
     /// cannot keep frames.
     ///
-    /// Each release is itself a frame, in the organisation `quorate`. The machine gets these frames
-    /// too, and must answer them like any other.
+    /// A release lets the nodes delete old frames. It is itself a frame, for a namespace of the
+    /// reserved organisation `quorate`. The machine must answer it like any other frame.
     fn keeps_frames(&self) -> bool {
         false
     }
 
-    /// Returns the router that this machine shares with its siblings, if its namespaces can move
-    /// between groups. The default returns `None`: every frame belongs to its home group.
+    /// Returns the router, which knows the group of each moved namespace. The state machines of all
+    /// groups on a node share it.
+    ///
+    /// The default returns `None`: namespaces cannot move, and every frame belongs to its home
+    /// group, to which the name of its namespace hashes.
     fn router(&self) -> Option<Arc<dyn Router>> {
         None
     }
@@ -301,8 +307,10 @@ impl<M: StateMachine> From<M> for Box<dyn StateMachine> {
     }
 }
 
-/// Hooks with which the host handles panics and nondeterminism of an application. A wrapper
-/// forwards them, and does not call them.
+/// Hooks with which the host handles panics and nondeterminism of an application.
+///
+/// Only the host calls them. A state machine that wraps another one returns the inner machine's
+/// hooks unchanged.
 pub type ApplicationHooks<'a> = &'a mut dyn Application;
 
 /// Hooks with which the host commits and copies a database. A wrapper forwards them, and does not

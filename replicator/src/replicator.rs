@@ -231,6 +231,10 @@ pub trait ReplicatorExt: Replicator {
 
 impl<R: Replicator + ?Sized> ReplicatorExt for R {}
 
+/// The `Replicator` that `Replicator::over` builds on a driver's `Backend`.
+///
+/// Proposals go through the session, which numbers them so that a retry is applied only once. All
+/// other calls go directly to the session's backend.
 #[derive(Debug)]
 struct OverBackend(Session);
 

@@ -1,4 +1,8 @@
-//! Sessions assign ids to frames, so that each frame is applied at most once.
+//! Sessions assign ids to frames (writes), so that each frame is applied at most once.
+//!
+//! An *attempt* is a frame with its id, which the caller can propose again. Its clones share a
+//! *ticket*, which holds the id. A *try* is one submission of the frame to the backend, with its
+//! own timeout. A *shard* is a namespace; it can *move* from one consensus group to another.
 
 mod attempt;
 mod error;
@@ -26,12 +30,14 @@ use crate::{
     SessionId, ShardKey, Signer, planted,
 };
 
-/// The minimum time that a retry waits for its decision, so that a backend with a tiny `first_try`
-/// cannot cause a busy loop.
+/// The minimum time that a retry waits for its decision. Each try waits twice as long as the one
+/// before, so without this minimum, a tiny `Backend::first_try` would cause a busy loop.
 const TRY_MIN: Duration = Duration::from_millis(100);
 
-/// The error for a retry that the group rejects as a reused id. Nodes add the principal's name to a
-/// payload, so the same frame looks different when another principal retries it.
+/// The error for a retry that the group rejects because its id was used with another payload.
+///
+/// Nodes add the name of the calling client (the principal) to a payload. The same frame therefore
+/// has other bytes when it is retried under another name.
 const OTHER_PRINCIPAL: &str = "its id was first used by another principal, or with another payload; \
                                repeat it through the node or client that first got it";
 
@@ -42,9 +48,10 @@ const OTHER_PRINCIPAL: &str = "its id was first used by another principal, or wi
 /// retried under the new id only if it cannot have been decided before. A frame with an unknown
 /// outcome keeps its id, and is returned as an [`Attempt`].
 ///
-/// Any number of tasks can share a session. One id has capacity for
-/// [`SESSION_UNSETTLED_MAX`](crate::limits::SESSION_UNSETTLED_MAX) frames in a group, counted from
-/// the oldest attempt that still exists. When an id is full, the session continues with another.
+/// Any number of tasks can share a session. A frame's id is a session id plus a serial number. For
+/// each session id, a group remembers the decisions on up to
+/// [`SESSION_UNSETTLED_MAX`](crate::limits::SESSION_UNSETTLED_MAX) frames, counted from the oldest
+/// attempt that still exists. When a session id is full, the session continues with another.
 ///
 /// An attempt that the application keeps, for example in an error, therefore blocks nothing. Its
 /// outcome is forgotten when its id has been unused for ten minutes, or when 64 ids are full and
@@ -110,20 +117,26 @@ impl Session {
 
     /// Gives `payload` an id without proposing it yet.
     ///
-    /// `valid_until` is a log time of one group. A frame that has it does not follow a move: it
-    /// goes to the group of `shard`, which may reject it as [moved](Moved).
+    /// `valid_until` is a deadline on the replicated clock of one group, and means nothing in
+    /// another. A frame that has it therefore does not follow a move: it goes to the group of
+    /// `shard`, which may reject it as [moved](Moved).
     pub fn begin(
         &self,
         shard: &ShardKey,
         payload: impl Into<Bytes>,
         valid_until: Option<LogTime>,
     ) -> Attempt {
-        let ticket = self.ticket(shard, valid_until.is_none());
+        let follows_move = valid_until.is_none();
+        let ticket = self.ticket(shard, follows_move);
         let mut attempt = Attempt::new(ticket, shard, payload.into());
         attempt.frame.valid_until = valid_until;
         attempt
     }
 
+    /// Assigns a new frame id for a write to `shard`, and returns the ticket that holds it.
+    ///
+    /// With `follows_move`, the id is for the group to which the namespace is known to have moved.
+    /// Otherwise it is for the group that the backend names for `shard`.
     fn ticket(&self, shard: &ShardKey, follows_move: bool) -> Arc<Ticket> {
         let group = self.backend.group(shard);
         Arc::new(Ticket::new(Arc::clone(&self.pool), group, follows_move.then_some(shard)))
@@ -138,7 +151,7 @@ impl Session {
     /// # Cancel safety
     ///
     /// Dropping the future leaves the outcome unknown. Keep a clone of the attempt to resume it
-    /// under the same id. Without a clone, the serial counts as settled.
+    /// under the same id. Without a clone, the session lets the group forget the decision.
     pub async fn resume(
         &self,
         mut attempt: Attempt,
@@ -192,6 +205,9 @@ impl Session {
     }
 
     /// Turns the acceptance of a frame into a rejection if the state machine has refused it.
+    ///
+    /// Consensus may accept a frame whose operation the store then refuses, as after a failed
+    /// compare. Only the reply shows that, so this fails if the group no longer has the reply.
     fn judge(&self, frame: &Frame, decision: Decision) -> Result<Decision, SessionError> {
         let Decision::Accept(commit) = decision else { return Ok(decision) };
         match self.backend.refusal(frame, &commit.reply) {
@@ -205,6 +221,8 @@ impl Session {
         }
     }
 
+    /// Returns the commit of an accepted frame, and turns any other decision into an error. If the
+    /// outcome is unknown, the error holds `attempt`, so that the caller can resume it.
     fn expect_commit(&self, attempt: Attempt, decision: Decision) -> Result<Commit, SessionError> {
         match decision {
             Decision::Accept(commit) => Ok(commit),
@@ -215,23 +233,32 @@ impl Session {
         }
     }
 
-    /// Proposes the frame until it has a final decision, or the time is up.
+    /// Proposes the frame until it has a final decision, or `within` has passed.
+    ///
+    /// Each try that times out is followed by one that waits twice as long. The frame gets a new id
+    /// if its namespace has moved, or if its session has ended before the frame could be applied.
     async fn run(&self, attempt: &mut Attempt, within: Duration) -> Result<Decision, SessionError> {
         let now = self.backend.now();
         let deadline = deadline_after(now, within);
+        // The current try lasts `span`, and ends at `until`. Only the first try can reuse the clock
+        // reading, which it takes from `started_at`.
         let mut span = self.backend.first_try(&attempt.frame.shard, within);
         let (mut until, mut started_at) = (deadline.min(deadline_after(now, span)), Some(now));
         loop {
             let error = match self.submit(attempt, started_at.take(), until).await {
+                // The group has decided this id with another payload. If the request was
+                // re-encoded, propose its earlier encodings, newest first: the matching one gets
+                // that decision.
                 Ok(Decision::Reject(Rejection::IdReused)) => match attempt.earlier_payloads.pop() {
                     Some(earlier) => {
                         attempt.frame.payload = earlier;
                         continue;
                     }
-                    // Only this attempt uses the id, so the group has seen an earlier try with
-                    // other bytes, and may have accepted it. Do not report a rejection.
+                    // Only this attempt uses the id, so the group has seen an earlier try under
+                    // another client's name, and may have accepted it. Do not report a rejection.
                     None => ProposeError::Invalid { reason: OTHER_PRINCIPAL.into() },
                 },
+                // If the namespace has moved, take a new id in its new group, and try there.
                 Ok(Decision::Reject(rejection)) => match redirection(&attempt.frame, &rejection) {
                     Some(group) => {
                         attempt.ticket.redirect(attempt.frame.id, &attempt.frame.shard, group);
@@ -249,6 +276,8 @@ impl Session {
                     continue;
                 }
                 Ok(Decision::Timeout | Decision::Undecided) => {
+                    // A deliberate bug that the tests must catch, absent from normal builds: it
+                    // sends a frame that may have been applied to a second group.
                     planted!(UnknownFollowsMove, {
                         let (mut shard, id) = (attempt.frame.shard.clone(), attempt.frame.id);
                         shard.clear_address();
@@ -262,6 +291,8 @@ impl Session {
                     return Ok(Decision::Timeout);
                 }
                 Ok(accept) => return Ok(accept),
+                // Continue in a new session. `renew` returns `false` if an earlier try may have
+                // been applied, because a new id could then apply the frame twice.
                 Err(ProposeError::SessionEnded) if self.backend.now() < deadline => {
                     match attempt.ticket.renew(attempt.frame.id) {
                         Ok(true) => continue,
@@ -284,8 +315,11 @@ impl Session {
         }
     }
 
-    /// Proposes the frame once, after opening its session if necessary. `now` is the current time,
-    /// if the caller has just read it.
+    /// Makes one try: proposes the frame, after opening its session in the group if necessary.
+    /// `now` is the current time, if the caller has just read it.
+    ///
+    /// The argument of `this_try.end` says whether the frame may have reached the log. The ticket
+    /// records that, because such a frame must keep its id.
     async fn submit(
         &self,
         attempt: &mut Attempt,
@@ -294,11 +328,13 @@ impl Session {
     ) -> Result<Decision, ProposeError> {
         let Attempt { frame, ticket, .. } = attempt;
         let this_try = Try::begin(ticket);
+        // Copy the ticket's current id and group into the frame.
         this_try.address(frame);
         if this_try.start.needs_opening {
             let opened = self
                 .open(&ticket.pool, frame, (this_try.group, this_try.signer.as_deref()), deadline)
                 .await;
+            // `Ok(false)` means that the opening has timed out. The frame itself was not sent.
             if opened != Ok(true) {
                 this_try.end(false);
                 return opened.map(|_| Decision::Timeout);
@@ -308,12 +344,13 @@ impl Session {
             this_try.end(false);
             return Err(error);
         }
-        // Opening and signing take time.
+        // Opening and signing take time, so `now` is stale after either.
         let now = now.filter(|_| !this_try.start.needs_opening && this_try.signer.is_none());
         let left = deadline.saturating_duration_since(now.unwrap_or_else(|| self.backend.now()));
         let outcome = self.backend.propose(frame.clone(), left).await;
         match &outcome {
             Ok(Decision::Reject(why)) if redirection(frame, why).is_some() => this_try.end(false),
+            // The id was decided with another payload, which may have been applied.
             Ok(Decision::Reject(Rejection::IdReused)) => this_try.end(true),
             Ok(Decision::Accept(_) | Decision::Reject(_)) => this_try.end_decided(),
             Ok(Decision::Timeout | Decision::Undecided) => this_try.end(true),

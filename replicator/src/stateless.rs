@@ -63,6 +63,8 @@ impl StateMachine for Stateless {
         Some(Box::new(Self))
     }
 
+    /// The accepted frames are this machine's only data, so nodes keep them for subscribers until
+    /// the program releases them.
     fn keeps_frames(&self) -> bool {
         true
     }

@@ -1,4 +1,4 @@
-//! Helpers that the crates of quorate share. They are not part of the contract.
+//! Helpers that the crates of quorate share. They are not part of the stable API.
 
 mod backoff;
 pub(crate) mod calendar_time;

@@ -24,8 +24,9 @@ use crate::terminal::output::{print_as, print_done};
 use crate::terminal::progress;
 use crate::terminal::stderr::eprint_line;
 
-/// How long `member approve` waits for the remaining nodes once the change is active. Without this
-/// limit, a node that is down or not yet added would delay it for all of `--within`.
+/// How long `member approve` waits for each further answer once one node has reported the change as
+/// active. Without this limit, a node that is down or not yet added would delay the command for its
+/// whole timeout, `--within`.
 const LATE_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time between two queries for the progress of a change.
@@ -110,19 +111,25 @@ async fn needs_approval(config: &ClientConfig, old: NodeId) -> Result<bool, Fail
     )))
 }
 
-/// Approves a change at every configured node, and waits until the change is active.
+/// Approves a change of the validators at every configured node, and waits until it is active.
+///
+/// The change becomes active once validators with a quorum of the voting power have approved it.
+/// Prints each node's answer, and fails unless at least one node reports the change as active.
 async fn approve(
     config: &ClientConfig,
     change_proposal: &ChangeProposal,
     within: Duration,
     output: Output,
 ) -> Result<Exit, Failure> {
+    // The request also carries the addresses of the nodes that the change adds.
     let new = change_proposal.addresses().iter().map(|(node, at)| (NodeId::new(*node), at.clone()));
     let change = MemberChange::Approve { change: change_proposal.encode(), new: new.collect() };
+    // Each node approves only for itself, so ask all at once, each through a separate client.
     let mut asked = JoinSet::new();
     for (node, address) in &config.nodes {
         let mut alone = config.clone();
         alone.nodes = [(*node, address.clone())].into();
+        // Accept this one node's answer, without asking other validators to confirm it.
         alone.confirm_answers = false;
         let (node, change) = (*node, change.clone());
         asked.spawn(async move {
@@ -137,9 +144,11 @@ async fn approve(
             (node, answer)
         });
     }
+    // Collect the answers. A node counts as silent until its answer arrives.
     let silent = || Err((ErrorKind::Unavailable, "has not answered".to_owned()));
     let mut answers = BTreeMap::from_iter(config.nodes.keys().map(|node| (*node, silent())));
     let mut is_done = false;
+    // Each request has its own timeout, so wait without a limit until the change is active.
     while let Ok(Some(joined)) =
         timeout(if is_done { LATE_ANSWER_TIMEOUT } else { Duration::MAX }, asked.join_next()).await
     {
@@ -175,8 +184,8 @@ async fn approve(
         return Ok(Exit::Done);
     }
     let mut problems = answers.values().filter_map(|answer| answer.as_ref().err());
-    // Do not report a denial as the cause while the change is pending: the client's own node has
-    // approved, and the nodes of other operators are expected to deny it.
+    // An unknown outcome means that a node has taken the approval, and still waits for a quorum. A
+    // denial is then not the cause: the nodes of other operators are expected to deny this client.
     let is_pending = problems.clone().any(|(kind, _)| *kind == ErrorKind::OutcomeUnknown);
     if let Some((_, denial)) = problems.find(|(kind, _)| *kind == ErrorKind::Denied && !is_pending)
     {

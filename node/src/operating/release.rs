@@ -1,4 +1,7 @@
-//! `quorate release`: lets the nodes forget frames that `Stateless` keeps for subscribers.
+//! `quorate release`: lets the nodes delete old frames (accepted writes).
+//!
+//! The state machine `Stateless` keeps every frame for subscribers until it is *released*. A
+//! *cursor* is a subscriber's bookmark: one log position for each consensus group.
 
 use std::time::Duration;
 
@@ -13,6 +16,7 @@ use crate::nodes::within::Within;
 use crate::operating::release_args::ReleaseArgs;
 use crate::terminal::output::print_as;
 
+/// Runs `quorate release` on the running cluster or the existing data directory that `spec` names.
 pub(crate) async fn run(
     spec: TargetSpec,
     arguments: &ReleaseArgs,
@@ -24,6 +28,9 @@ pub(crate) async fn run(
     target.close(result).await
 }
 
+/// Releases the frames up to `cursor`, and prints where subscribers can still resume.
+///
+/// `None` stands for `--all`, and releases every frame that has been accepted so far.
 async fn release(
     backend: &dyn Backend,
     cursor: Option<Cursor>,
@@ -44,6 +51,8 @@ async fn release(
 /// it has explicit positions, which show the operator where subscribers can resume.
 async fn applied(backend: &dyn Backend, within: Duration) -> Result<Cursor, Failure> {
     let mut positions = Vec::new();
+    // A linearizable read barrier returns the applied position of one group. It takes a namespace
+    // (`shard`) instead of a group, so use any one namespace of each group.
     for shard in backend.shard_of_each_active_group() {
         let barrier = backend.read_barrier(&shard, Consistency::Linearizable, within);
         positions.push(barrier.await.map_err(Failure::service)?);

@@ -1,8 +1,13 @@
-//! The arguments and the help text of `release`.
+//! The arguments and the help text of `quorate release`, which lets the nodes delete the frames
+//! (accepted writes) that they keep for subscribers.
+//!
+//! A *cursor* is a subscriber's bookmark: one log position for each consensus group.
 
 use clap::Args;
 use quorate::{Cursor, Error, ErrorKind};
 
+/// The end of `quorate release --help`. "That cursor" is the command's argument, and "the handler's
+/// store" is the data that a subscriber has built from the frames.
 pub(crate) const RELEASE_HELP: &str = "\
 First save a copy of the handler's store at that cursor. A subscriber that is further behind, as \
 on a new node, must then start from the copy. A node that is short of space accepts this command.
@@ -22,8 +27,10 @@ pub(crate) struct ReleaseArgs {
     all: bool,
 }
 
-/// Parses a cursor with explicit positions. Refuses `now` and `beginning`, because the cursor must
-/// be the one at which the subscriber's store was saved.
+/// Parses a cursor with explicit positions.
+///
+/// A subscriber must be able to resume from its saved data, so the cursor must be the one at which
+/// that data was saved. `now` and `beginning` name no such position, and are refused.
 fn saved_cursor(text: &str) -> Result<Cursor, Error> {
     let cursor: Cursor = text.parse()?;
     if cursor.positions().next().is_none() {

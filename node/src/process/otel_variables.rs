@@ -3,20 +3,25 @@
 /// An `OTEL_` variable selects an exporter or a protocol that this program does not support.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unsupported {
+    /// The comma-separated list of exporters lacks `otlp`.
     #[error("OTEL_TRACES_EXPORTER is {exporters:?}; use `otlp` or `none`")]
     Exporters { exporters: String },
+    /// The variable `name` selects an OTLP protocol other than `http/protobuf`.
     #[error("{name} is {protocol:?}; use `http/protobuf`")]
     Protocol { name: String, protocol: String },
 }
 
-/// Returns whether to export traces. `variable` returns a value, which is empty if it is unset.
+/// Returns whether to export traces.
+///
+/// `variable` looks up an environment variable by name, and returns an empty string if it is unset.
 ///
 /// # Errors
 ///
 /// The variables ask for an exporter or a protocol that this program lacks.
 pub(crate) fn is_export_enabled(variable: impl Fn(&str) -> String) -> Result<bool, Unsupported> {
     let value = |name: &str| variable(name).trim().to_lowercase();
-    // The variable for traces overrides the one for all signals.
+    // Returns the value of an OTLP setting, and the name of the variable that sets it. The variable
+    // for traces overrides the general one, which also covers metrics and logs.
     let otlp = |setting: &str| {
         let names = ["_TRACES", ""].map(|signal| format!("OTEL_EXPORTER_OTLP{signal}_{setting}"));
         names.into_iter().map(|name| (value(&name), name)).find(|(value, _)| !value.is_empty())

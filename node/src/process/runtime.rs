@@ -73,6 +73,7 @@ fn start(builder: &mut Builder) -> Result<Runtime, Failure> {
     Ok(runtime)
 }
 
+/// Returns the error for a runtime that cannot start its threads, with the limits to check.
 fn no_thread() -> Failure {
     Failure::service(
         "a thread could not be started; raise the limit on processes (`ulimit -u`, `TasksMax` of \

@@ -44,11 +44,14 @@ const TERMINATING: &[Signal] = &[
 /// The signals that end any command.
 const STOPPING: [Signal; 2] = [Signal::TERM, Signal::INT];
 
-/// For each signal in `STOPPING`, whether the command has its own handler.
+/// For each signal in `STOPPING`, whether the running command handles it. If it does, the fallback
+/// for PID 1 in `end_as_first_process` must not end the process.
 static IS_HANDLED: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
 
-/// Returns a stream of the signal, and records that the command handles it. `end_as_first_process`
-/// then no longer ends the process on that signal.
+/// Returns a stream of the signal, and records that the running command handles it.
+///
+/// Use this instead of tokio's `signal`. Otherwise the fallback for PID 1, `end_as_first_process`,
+/// would end the process while the command still cleans up.
 pub(crate) fn signal(kind: SignalKind) -> io::Result<unix::Signal> {
     let stream = unix::signal(kind)?;
     if let Some(at) = STOPPING.iter().position(|it| it.as_raw() == kind.as_raw_value()) {
@@ -61,11 +64,14 @@ pub(crate) fn signal(kind: SignalKind) -> io::Result<unix::Signal> {
 ///
 /// The kernel discards these signals for PID 1 unless it has a handler. A signal that the command
 /// handles through `signal` is left to the command.
+///
+/// `delay` gives an application's own signal handler, which this module cannot see, time to finish.
 pub(crate) fn end_as_first_process(delay: Duration) -> io::Result<()> {
     if !getpid().is_init() {
         return Ok(());
     }
     let numbers = STOPPING.map(Signal::as_raw);
+    // A signal that the process was started to ignore stays ignored.
     let heeded = STOPPING.into_iter().filter(|it| !is_ignored(*it)).map(Signal::as_raw);
     let mut signals = signal_hook::iterator::Signals::new(heeded)?;
     let wait = move || {

@@ -1,4 +1,7 @@
 //! `quorate audit`: verifies the decisions of validators, using only their public keys.
+//!
+//! A *genesis* is the file with the public keys of the first validators, from which an audit
+//! starts. A *history* is the chain of decided batches of one group, with their signed votes.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -26,6 +29,10 @@ use crate::terminal::stderr::eprint_line;
 /// Length of the prefix that identifies the type of a file.
 const MAGIC_BYTES: u64 = 16;
 
+/// Verifies a data directory, an exported history, or the proof of one frame (a single write).
+///
+/// `config` loads the node's configuration, and is called only if the arguments leave the genesis
+/// or the directory open. With `--tip`, the history is also checked against the given batch hash.
 pub(crate) fn run(
     config: impl FnOnce() -> Result<Config, Failure>,
     arguments: &AuditArgs,
@@ -33,8 +40,10 @@ pub(crate) fn run(
 ) -> Result<Exit, Failure> {
     let AuditArgs { path, genesis, tip, group, export } = arguments;
     let given = genesis.as_deref().map(read_genesis).transpose()?;
+    // The reports on further groups, if a whole data directory is audited.
     let mut others = Vec::new();
     let audited = match path {
+        // A file holds either an exported history or the proof of one frame.
         Some(path) if !path.is_dir() => {
             let directory_flags = [
                 ("--export", export.is_some(), "exports the history of a data directory"),
@@ -51,6 +60,7 @@ pub(crate) fn run(
                 Some(genesis) => genesis,
                 None => configured_genesis(&config()?, path)?,
             };
+            // The first bytes show which of the two it is.
             let mut begin = Vec::new();
             let unread = |error| Failure::usage(format!("{}: {error}", path.display()));
             (&mut opened).take(MAGIC_BYTES).read_to_end(&mut begin).map_err(unread)?;
@@ -61,12 +71,15 @@ pub(crate) fn run(
                          frame; omit --tip",
                     ));
                 }
+                // Read one byte beyond the limit, so that `verify` notices an oversized file.
                 let more = opened.take(proof::BYTES_MAX as u64 + 1).read_to_end(&mut begin);
                 more.map_err(unread)?;
                 return proof::verify(path, begin, &genesis, output);
             }
+            // Audit the history, with the bytes that were already read put back in front.
             file(path, io::Cursor::new(begin).chain(opened), &genesis, *tip)?
         }
+        // A data directory. Without `--group`, audit all groups; group 0 gives the main report.
         path => {
             let (data_dir, genesis) = stored_in(config, path.as_deref(), given)?;
             if group.is_none() {
@@ -181,8 +194,10 @@ fn stored_in(
     Ok((data_dir, genesis))
 }
 
-/// Returns the genesis of the configured node. The genesis inside the `audited` data is not
-/// trusted, because forged data could include a matching one.
+/// Returns the genesis of the configured node, or an error that asks for one.
+///
+/// `audited` is the path of the data to verify, and serves only for that error. A genesis inside
+/// that data is not trusted, because forged data could include a matching one.
 fn configured_genesis(config: &Config, audited: &Path) -> Result<Genesis, Failure> {
     if config.driver.kind == QUORUM {
         return builtin::genesis(config).map_err(open::failure);

@@ -129,7 +129,11 @@ fn details(change_proposal: &ChangeProposal) -> String {
     format!("{change_proposal}{keys}\ndigest   {}", HEXLOWER.encode(&change_proposal.digest()))
 }
 
-/// Prints what files would change, and with --connect what that would do to the cluster.
+/// Prints the change of validators that `files` describe together, with its new keys and its
+/// digest, so that operators can compare them before they approve.
+///
+/// With `--connect`, also warns if the change gives one validator more voting power than the
+/// cluster can lose.
 pub(crate) async fn show(
     global: &Global,
     files: &[PathBuf],

@@ -13,6 +13,8 @@ use crate::setup::founding::QUORUM;
 use crate::setup::{certs, tolerance};
 use crate::terminal::output::{print, print_as};
 
+/// Runs `config check`, which makes the checks of a start, or `config explain`, which prints each
+/// setting with its origin. `machine` is the state machine with which the node would start.
 pub(crate) fn run(
     config: &Config,
     machine: &Machine,
@@ -27,13 +29,15 @@ pub(crate) fn run(
                                valid now; replace it";
                 return Err(Failure { exit: Exit::Problems, message: message.into() });
             }
+            // The genesis file names the first validators. Warn if they are too few to tolerate a
+            // failure.
             if config.driver.kind == QUORUM {
                 match builtin::genesis(config) {
                     Ok(genesis) => {
                         let voters = genesis.validators().validators().len();
                         tolerance::warn_if_none(voters, genesis.fault_model());
                     }
-                    // The node generates its genesis when it starts.
+                    // No genesis is stored yet, which is fine: the node generates it at its start.
                     Err(NodeError::Open(OpenError::Directory { .. })) => {}
                     Err(error) => return Err(open::failure(error)),
                 }

@@ -121,10 +121,14 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
     }
 }
 
-/// Renews the permits that Raft nodes need to create a cluster, if no node has data. This lets a
-/// user start over by deleting the nodes' `data` directories.
+/// Permits the Raft nodes in `dir` to create their cluster again, if none of them has data.
+///
+/// A Raft node without data creates a cluster only if it has a permit file, so that lost disks do
+/// not silently lead to an empty cluster. New permits let a user start over by deleting the nodes'
+/// `data` directories.
 fn renew_permits(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let directories = || cluster.nodes.keys().map(|node| (*node, dir.join(node.to_string())));
+    // Every initialised data directory has a `MANIFEST`.
     if cluster.driver != "raft" || directories().any(|(_, it)| it.join("data/MANIFEST").exists()) {
         return Ok(());
     }

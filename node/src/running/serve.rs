@@ -61,7 +61,11 @@ pub(crate) async fn run(
     }
 }
 
-/// Opens the node, and runs it. Returns `None` if it must be reopened to repair its files.
+/// Opens the node, runs it, and closes it.
+///
+/// Returns the exit status, or `None` if the node must be reopened to repair corrupt files. `tasks`
+/// are the application's background tasks; they are taken once the node runs. The *supervisor* is
+/// the service manager, such as systemd.
 async fn serve(
     mut config: Config,
     machine: &Machine,
@@ -80,17 +84,22 @@ async fn serve(
         config.backup.url.clear();
     }
     startup::check(&config, machine)?;
+    // Bind the ports of HTTP and of the etcd API (`gateway`) before the slow opening.
     let (mut listener, mut probes) = (http::bind(&config, arguments.dev_http_port)?, None);
     let gateway = etcd::bind(&config)?;
     let has_secret = config.cluster.has_secret();
     let stored = || builtin::data_dir_info(&config.node.data_dir);
     let is_damaged = || matches!(stored(), Ok(Some(it)) if it.is_damaged);
     let was_damaged = is_damaged();
-    if has_secret && matches!(stored(), Ok(None)) || was_damaged && config.node.rejoin_if_damaged {
+    // A node with the cluster's shared secret, but without data, must first find its cluster. So
+    // must a node that replaces its corrupt data by joining again.
+    let is_new = has_secret && matches!(stored(), Ok(None));
+    if is_new || (was_damaged && config.node.rejoin_if_damaged) {
         // Report the start before opening the node. Opening waits for other nodes, which the
         // supervisor may start only after this one.
         supervisor::started();
         supervisor::status("looks for its cluster");
+        // Meanwhile, give the HTTP port to a small server that answers only health probes.
         if has_secret && listener.take().is_some() {
             probes = Some(http::serve_probes(&config)?);
         }
@@ -100,10 +109,13 @@ async fn serve(
         _ = shutdown.next() => return Ok(Some(Exit::Done)),
     };
     let opened = match opened {
+        // This attempt has found corruption, and marked the directory. The next may repair it.
         Err(_) if !was_damaged && probes.is_none() && is_damaged() => return Ok(None),
         opened => opened.map_err(open::failure)?,
     };
+    // The same node, without the type of its state machine.
     let node = opened.any();
+    // Take the HTTP port back from the server of the health probes.
     if let Some(probes) = probes {
         probes.close().await;
         listener = match http::bind(&config, arguments.dev_http_port) {
@@ -119,7 +131,9 @@ async fn serve(
     service.end(ending, shutdown).await
 }
 
-/// Returns the settings that name the TLS files of the node, if it has any.
+/// Returns the settings that name the TLS files of the node, for reloads and expiry checks.
+///
+/// Returns `None` if the node has no such files. Fails if it has no transport at all.
 fn certificate_files(config: &Config) -> Result<Option<NetworkConfig>, Failure> {
     let network_config = match config.transport.kind.as_str() {
         "quic" | "tcp" => Some(builtin::network(config).map_err(Failure::usage)?),
@@ -137,9 +151,11 @@ fn certificate_files(config: &Config) -> Result<Option<NetworkConfig>, Failure> 
     Ok(network_config.filter(|_| !config.cluster.has_secret()))
 }
 
-/// The ports that are bound, but not served yet.
+/// The ports that are bound, but not served yet. Each is `None` if it is not configured.
 struct Ports {
+    /// The port of the HTTP API.
     listener: Option<http::Listener>,
+    /// The port of the etcd API.
     gateway: Option<etcd::Gateway>,
 }
 
@@ -152,16 +168,21 @@ struct Service<'a> {
     status_log: StatusLog,
 }
 
-/// Why a service ends.
+/// Why the main loop of `serve` has ended, which determines how the node is closed.
 enum Ending {
-    /// The node has faulted, so it cannot hand over its leadership.
+    /// A fatal error has stopped the node, so it cannot hand over its leadership.
     Fault(Failure),
-    /// An orderly shutdown. [`serve`] returns `result`, unless closing the node fails.
+    /// An orderly shutdown. `why` is the cause, for the log. [`serve`] returns `result` unless
+    /// closing the node fails; `Ok(None)` asks to reopen the node.
     Shutdown { why: &'static str, result: Result<Option<Exit>, Failure> },
 }
 
 impl<'a> Service<'a> {
-    /// Starts the servers and the backups, and logs them. Closes the node if one of them fails.
+    /// Starts serving clients, HTTP and the etcd API, starts the backup schedule, and logs each.
+    /// Closes the node if a server or the schedule fails to start.
+    ///
+    /// `opened` and `node` are the same node, with and without the type of its state machine.
+    /// `backups` holds the original backup settings; `config` lacks their URL if it is malformed.
     async fn start(
         opened: &Opened,
         node: &'a AnyNode,
@@ -169,6 +190,7 @@ impl<'a> Service<'a> {
         config: &Config,
         backups: &BackupConfig,
     ) -> Result<Self, Failure> {
+        // Accept remote clients. A custom transport cannot serve them, which is not an error.
         let listens = match node.serve_clients().and_then(|()| node.network_status()) {
             Ok(network) => format!("listens on {}", network.listens_on),
             Err(_) => {
@@ -217,7 +239,10 @@ impl<'a> Service<'a> {
         Ok(Self { node, servers, schedule, tasks: Tasks::new(Vec::new()), status_log })
     }
 
-    /// Runs the application's `tasks`, logs changes, and reloads files, until the service must end.
+    /// The main loop: runs the application's `tasks`, logs changes of the node's status, and
+    /// reloads certificates and tokens on the signal `reload`, until the node must stop or reopen.
+    ///
+    /// `network_config` names the node's TLS files, if it has any.
     async fn watch(
         &mut self,
         opened: &Opened,
@@ -227,25 +252,29 @@ impl<'a> Service<'a> {
         network_config: Option<&NetworkConfig>,
     ) -> Ending {
         let Self { node, ref servers, ref mut status_log, .. } = *self;
+        // The stage is the node's phase, such as catching up, serving or removed.
         let mut stage = node.life_cycle().stage();
         status_log.changed(node);
         check_certificates(status_log, network_config);
         supervisor::started();
 
         let mut events = Some(node.events());
+        // Reading the status costs more with more groups, so keep `pause` between two reads that
+        // events cause. Without events, read at a twentieth of that rate at most.
         let pause = node.status().poll_pause();
         let mut tick = tokio::time::interval(POLL_INTERVAL.max(20 * pause));
-        let mut certificates_at = Instant::now();
-        // The application's tasks can start only once per process. With such tasks, exit and let
-        // the supervisor restart the program, instead of reopening the node.
-        let restart = match tasks.is_empty() {
+        let mut certificates_checked_at = Instant::now();
+        // Decide now what to return if a checkpoint turns out to be corrupt. `Ok(None)` reopens the
+        // node. The application's tasks can start only once per process, so with tasks, exit
+        // instead and let the service manager restart the program.
+        let result_if_corrupt = match tasks.is_empty() {
             true => Ok(None),
             false => {
                 Err(Failure::data("a checkpoint is corrupt; start the node again to replace it"))
             }
         };
         self.tasks = Tasks::new(tasks);
-        let mut looked_at = Instant::now();
+        let mut status_read_at = Instant::now();
         let (why, result) = loop {
             tokio::select! {
                 why = shutdown.next() => break (why, Ok(Some(Exit::Done))),
@@ -261,29 +290,35 @@ impl<'a> Service<'a> {
                         reload_http(node, servers, status_log);
                     }
                 }
-                () = next_events(&mut events, pause.saturating_sub(looked_at.elapsed())) => {}
+                // The remaining branches only wake the loop to read the status again.
+                () = next_events(&mut events, pause.saturating_sub(status_read_at.elapsed())) => {}
                 () = node.life_cycle().until(move |now| *now != stage) => {}
                 _ = tick.tick() => {}
             }
-            (stage, looked_at) = (node.life_cycle().stage(), Instant::now());
+            (stage, status_read_at) = (node.life_cycle().stage(), Instant::now());
             let status = status_log.changed(node);
             match status.health {
                 Health::Faulted { cause } => return Ending::Fault(Failure::service(cause)),
                 Health::Waiting { .. } => {}
+                // Start the tasks once the node no longer waits. Later calls do nothing.
                 _ => self.tasks.start(opened),
             }
+            // Corruption always shows as a problem, so collect the metrics only if there is one.
             if !status.problems.is_empty() && node.metrics().damage.needs_restart {
-                break ("a corrupt checkpoint, which the next start replaces", restart);
+                break ("a corrupt checkpoint, which the next start replaces", result_if_corrupt);
             }
-            if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
-                certificates_at = Instant::now();
+            if certificates_checked_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
+                certificates_checked_at = Instant::now();
                 check_certificates(status_log, network_config);
             }
         };
         Ending::Shutdown { why, result }
     }
 
-    /// Stops everything, and closes the node. A signal or the deadline cuts a shutdown short.
+    /// Stops the tasks, the backups and the servers, and closes the node. A further signal or
+    /// `CLOSE_TIMEOUT` cuts an orderly shutdown short.
+    ///
+    /// Returns the exit status, or `None` if the node must be reopened.
     async fn end(
         self,
         ending: Ending,
@@ -299,6 +334,7 @@ impl<'a> Service<'a> {
                 return Err(abandon(node, failure).await);
             }
         };
+        // Notify the service manager only if the process exits, not if it reopens the node.
         if !matches!(result, Ok(None)) {
             supervisor::stopping();
         }

@@ -170,9 +170,12 @@ fn configured(global: &Global) -> Result<Vec<PathBuf>, Failure> {
         TargetSpec::Local(config, _) => {
             let network = builtin::network(&config).map_err(Failure::usage)?;
             let (ports, secret) = (of_ports(&config), &config.cluster.secret_file);
+            // A node with the cluster's secret has no certificate files of its own, because it
+            // issues its certificate from the secret. Show the secret's file instead.
             let own = if !secret.as_os_str().is_empty() {
                 vec![secret.clone()]
             } else if config.cluster.has_secret() && !ports.is_empty() {
+                // The secret is not in a file, so only the ports have files to show.
                 Vec::new()
             } else {
                 vec![network.certificate_file, network.authority_file]
@@ -189,6 +192,7 @@ fn of_ports(Config { http, etcd, .. }: &Config) -> Vec<PathBuf> {
     let has_etcd = !etcd.listen.is_empty() && etcd.tls == HttpTls::On;
     let is_set = |file: &PathBuf| !file.as_os_str().is_empty();
     let files = [
+        // The etcd port presents the HTTP certificate unless it has its own.
         (has_http || has_etcd && !is_set(&etcd.certificate_file), &http.certificate_file),
         (has_etcd, &etcd.certificate_file),
         (has_etcd, &etcd.client_authority_file),
@@ -208,6 +212,7 @@ pub(crate) fn check_ports(config: &Config) -> bool {
         // Skip an unreadable file: the port reports it when it loads its certificates.
         for info in CertificateInfo::read(&file).into_iter().flatten() {
             let is_valid = (info.not_before..info.not_after).contains(&now);
+            // `warning` is the time from which the renewal counts as overdue.
             if !is_valid || now >= info.warning() {
                 let (name, file) = (&info.common_name, file.display());
                 tracing::warn!("the TLS certificate {name} in {file}: {}", left(&info, now));
@@ -248,9 +253,11 @@ fn as_text(file: &str, info: &CertificateInfo, now: SystemTime) -> String {
     )
 }
 
-/// Describes the remaining validity of a TLS certificate.
+/// Describes the remaining validity of a TLS certificate, and how to renew it if that is due.
 pub(crate) fn left(info: &CertificateInfo, now: SystemTime) -> String {
     let renew = match info.needs_renewal(now) {
+        // quorate can renew only its own certificates. They have its authority as their issuer, or
+        // a `subject` that names one of its nodes or clients.
         true if info.issuer.starts_with("quorate") || info.subject.is_some() => RENEWAL,
         true => "; get a new one from its issuer",
         false => "",

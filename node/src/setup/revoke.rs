@@ -1,4 +1,7 @@
 //! `quorate certs revoke`: revokes TLS keys in the access policy of a running cluster.
+//!
+//! The *policy* is the replicated set of access rules and revocations. The *cluster directory* is
+//! the output of `quorate init-cluster`, with the certificate authority and a folder per client.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -132,7 +135,10 @@ fn of_client(
     Ok((sha256_hex(revocation.as_bytes()), revocation))
 }
 
-/// Returns whether the cluster directory or the policy has a client of this name.
+/// Returns whether the cluster directory or the policy has a client of this name, to detect typos.
+///
+/// The policy may name a client in a rule, a limit or a signing key. The directory may have the
+/// client's folder, or a certificate that was issued for its card (a file with its public keys).
 fn is_known(name: &str, directory: &Path, policy: &Policy) -> Result<bool, Failure> {
     let limited = policy.principal_limits().map(|(name, _)| name);
     let principals = policy.rules().map(|rule| rule.principal).chain(limited);
@@ -141,12 +147,16 @@ fn is_known(name: &str, directory: &Path, policy: &Policy) -> Result<bool, Failu
         || card::certificate_of(directory, name)?.is_some())
 }
 
-/// Returns the revocations in `directory` that concern the cluster of the `own` certificate.
+/// Returns the id and the name of each revocation that `directory` has recorded, for `--again`.
+///
+/// `own` is this command's certificate, which identifies the cluster that it is connected to.
 fn recorded(directory: &Path, own: &CertificateInfo) -> Result<Vec<(String, String)>, Failure> {
     let is_own = Some(cluster::load(directory)?.id) == own.subject.as_ref().map(Subject::cluster);
     let mut entries = Vec::new();
     for (id, name) in revoked::read(directory)?.revoked_keys() {
-        // A key is the same in any cluster, whereas a name may belong to someone else here.
+        // An id that is the hash of its name revokes a client by name; other ids revoke a key. A
+        // stolen key is unsafe in any cluster, but in another cluster the name may be another
+        // client's.
         if is_own || id != sha256_hex(name.as_bytes()) {
             entries.push((id.into(), name.into()));
         } else {
@@ -178,7 +188,11 @@ fn remaining(arguments: &RevokeArgs, keys: &[CertificateInfo]) -> Option<String>
     )
 }
 
+/// Revokes the keys or the client that `arguments` select, and waits until that takes effect.
 /// Returns the id and the name of each revocation.
+///
+/// A *rotation* replaces the cluster's authority or secret. It ends when the earlier, *retired*
+/// keys are revoked.
 async fn revoke(
     client: &Client,
     config: &ClientConfig,
@@ -196,13 +210,16 @@ async fn revoke(
     let policies = client.access().policies(within).await;
     let policies = policies.map_err(|error| access::failure(client.kv(), error))?;
     let directory = arguments.authority.as_deref().unwrap_or_else(|| Path::new(""));
+    // Collect the certificates whose keys to revoke.
     let (mut keys, mut ends_rotation) = (Vec::new(), arguments.retired);
     if let Some(file) = &arguments.file {
         keys.push(read(file)?.swap_remove(0));
     }
     if let Some(node) = arguments.node {
         let file = directory.join(node.to_string()).join("node.pem");
+        // A node that has the cluster's secret could issue new certificates, so replace the secret.
         ends_rotation = cluster::load(directory)?.has_secret;
+        // A node that has made its own key has received its certificate in a bundle.
         if let Some(bundle) = Bundle::last(directory, node)? {
             keys.push(card::certificate(&bundle.node_certificate)?);
         } else if file.exists() || !ends_rotation {
@@ -219,8 +236,8 @@ async fn revoke(
         }
     }
     if let Some(name) = &arguments.client {
-        // Also revoke the key on the client's card. A renewal would otherwise certify it again,
-        // with a date after this revocation.
+        // Also revoke the key on the client's card, the file with its public keys. A renewal would
+        // otherwise certify that key again, with a date after this revocation.
         keys.extend(card::certificate_of(directory, name)?);
     }
     if ends_rotation {
@@ -236,6 +253,7 @@ async fn revoke(
     if keys.iter().any(|key| key.key_id == own.key_id) {
         return Err(Failure::usage("this is the command's own certificate; use another client"));
     }
+    // Turn the certificates into entries for the policy: pairs of an id and a name.
     let mut entries: Vec<_> = keys.iter().map(|it| (it.key_id.clone(), name(it))).collect();
     if let Some(name) = &arguments.client {
         entries.push(of_client(name, directory, &own, &policies[0])?);
@@ -260,11 +278,13 @@ async fn revoke(
             ))
         })?;
     }
+    // A revoked client also loses the key with which it signs its calls.
     let signer = policies[0].keys().find(|(name, _)| Some(*name) == arguments.client.as_deref());
-    // Rules need the key of the root, so the administrator can only replace that one.
+    // Changing the rules needs the signing key of `ROOT`, so that key can only be replaced.
     if let Some((name, key)) = signer.filter(|(name, _)| *name != ROOT) {
         entries.push((sha256_hex(key.as_bytes()), signing_key_name(name)));
     }
+    // Store the revocations in the cluster, and then record them in the cluster directory.
     let edit = |policy: &mut Policy| {
         remove_signing_keys(policy, &entries);
         entries.iter().try_for_each(|(id, name)| policy.revoke_key(id, name))
@@ -282,9 +302,9 @@ async fn revoke(
     if ends_rotation {
         rotate::finish(directory)?;
     }
-    // A node that has missed the revocation still proposes writes for the revoked key until its
-    // write lease ends, so wait that long. By then, the next certificate of a revoked client is
-    // valid, too.
+    // A node trusts its copy of the policy for writes for up to `WRITE_LEASE`. If it has missed the
+    // revocation, it accepts the revoked key that long, so wait. By then, the next certificate of a
+    // revoked client is valid, too.
     tokio::time::sleep(WRITE_LEASE + CLOCK_RATE_MARGIN).await;
     if let Some((name, _)) = signer {
         let state = if name == ROOT { "stays valid" } else { "is removed, too" };
@@ -379,11 +399,13 @@ async fn remove(
     }
 }
 
-/// Why the keys may still be in use.
+/// Why the command could not confirm that the members work without the keys to revoke.
 #[derive(Debug, thiserror::Error)]
 enum InUseError {
+    /// The command's own TLS files, which the check needs, cannot be loaded.
     #[error(transparent)]
     Identity(#[from] CredentialError),
+    /// A member cannot be reached without these keys, so revoking them would isolate it.
     #[error("a member would be cut off ({0})")]
     CutOff(Unreached),
 }
@@ -391,15 +413,20 @@ enum InUseError {
 /// Why a member is unreachable for a test client that already rejects the keys to revoke.
 #[derive(Debug, thiserror::Error)]
 enum Unreached {
+    /// The test client could not connect to any node.
     #[error(transparent)]
     Connect(ClientError),
     #[error("this client has no address of {member}")]
     NoAddress { member: NodeId },
+    /// The member did not answer a status request.
     #[error(transparent)]
     Status(StatusError),
 }
 
-/// Waits until this client would accept each member, but `removed`, although `keys` are revoked.
+/// Waits until no member, except `removed`, presents a certificate that depends on `keys`.
+///
+/// It connects a test client that already rejects `keys`, which are pairs of an id and a name, and
+/// asks every member for its status. It repeats that until all answer, for at most `within`.
 async fn wait_until_unused(
     client: &Client,
     config: &ClientConfig,
@@ -412,13 +439,14 @@ async fn wait_until_unused(
     let identity = identity?.refusing(keys.iter().map(|(id, _)| id.clone()));
     let mut config = config.clone();
     config.connect_within = STATUS_TIMEOUT;
-    let (began, mut has_told) = (Instant::now(), false);
+    let (began, mut has_printed) = (Instant::now(), false);
     loop {
         let problem = match Client::connect_as(identity.clone(), config.clone()).await {
             Ok(strict) => {
                 let mut statuses = strict.statuses(STATUS_TIMEOUT).await;
                 strict.close().await;
                 let mut needed = member_ids(client).into_iter().filter(|it| Some(*it) != removed);
+                // Find the first member that has not answered.
                 needed.find_map(|member| {
                     match statuses.iter().position(|(node, _)| *node == member) {
                         Some(at) if statuses[at].1.is_ok() => None,
@@ -435,7 +463,7 @@ async fn wait_until_unused(
                 return Err(InUseError::CutOff(problem));
             }
             Some(problem) => {
-                if !std::mem::replace(&mut has_told, true) {
+                if !std::mem::replace(&mut has_printed, true) {
                     eprint_line(&format!(
                         "waits until neither a member nor this client needs these keys: {problem}\n"
                     ));

@@ -20,6 +20,8 @@ use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
 use crate::{plug_ins, program};
 
+/// Restores the selected backup into the data directory of `config`, and warns about revoked keys
+/// that the older data makes valid again. `machine` is the program's state machine.
 pub(crate) async fn run(
     config: Config,
     machine: &Machine,
@@ -28,7 +30,10 @@ pub(crate) async fn run(
 ) -> Result<Exit, Failure> {
     let RestoreArgs { url, id, at, keep_identity, revoked, accept_other_outcomes, jump } =
         arguments;
+    // A restore makes all revisions jump ahead, so that none repeats a revision that clients saw
+    // after the backup. `clock` determines how far.
     let (machine, clock) = jump.machine(machine)?;
+    // Read the list of revoked keys first, so that a bad file fails before anything is written.
     let read = |file: &std::path::Path| {
         revoked::parse(file, &std::fs::read_to_string(file).map_err(|it| Failure::file(file, &it))?)
     };
@@ -56,6 +61,7 @@ pub(crate) async fn run(
         builtin::store_revocations(&config, policy).await.map_err(Failure::data)?;
     }
     jump::explain(&clock);
+    // The cluster keeps its id, so old certificates still work, but later revocations are lost.
     if *keep_identity {
         let place = if revoked.is_some() { " on other nodes" } else { "" };
         eprint_line(&format!(
@@ -64,6 +70,8 @@ pub(crate) async fn run(
              --authority DIR`, and check the access rules\n"
         ));
     }
+    // Under a driver that tolerates malicious nodes, clients sign their calls, and their public
+    // keys are part of the restored data.
     if plug_ins::tolerance(&restored.backup.head.driver) == Some(Tolerance::Lies) {
         eprint_line(
             "warning: signing keys that were replaced after this backup are valid again; before \

@@ -12,7 +12,7 @@ use tempfile::{Builder, TempDir, TempPath};
 /// The longest chain of symbolic links that Linux follows.
 const LINKS_MAX: usize = 40;
 
-/// Which users may read a file.
+/// Which users may read an output file, both if it is new and if it replaces an existing file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Access {
     /// A new file follows the umask. A replaced file keeps its mode.

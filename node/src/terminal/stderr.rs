@@ -1,4 +1,7 @@
 //! Writes messages and the log to standard error.
+//!
+//! A long-running command can queue its messages for a background thread. The queue drops lines
+//! when it is full, so that an unread standard error never blocks the node.
 
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::mpsc;
@@ -21,6 +24,7 @@ const QUEUED_MAX: usize = 4096;
 /// How long an exiting process waits for its queued messages to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The background writer, or `None` while messages go directly to standard error.
 static BACKGROUND: Mutex<Option<Background>> = Mutex::new(None);
 
 /// Returns the layer that logs, by default warnings only. A long-running process adds timestamps,
@@ -91,20 +95,24 @@ pub(crate) fn eprint_dated(line: &str) {
     }
 }
 
-/// A thread that writes all messages.
+/// The handles of the thread that writes all messages to standard error.
 struct Background {
+    /// The thread's input. While it is full, it drops new lines and counts them.
     queue: NonBlocking,
+    /// Dropping this flushes the queue, and ends the thread.
     worker: WorkerGuard,
     /// How many of the dropped lines a notice has already reported.
     reported: usize,
 }
 
 impl Background {
+    /// Queues `message`, after a notice about any lines that the full queue has dropped.
     fn write(&mut self, message: &[u8]) -> io::Result<usize> {
         self.report_dropped()?;
         self.queue.write(message)
     }
 
+    /// Queues a notice with the number of lines that were dropped since the last notice.
     fn report_dropped(&mut self) -> io::Result<()> {
         let counter = self.queue.error_counter();
         let dropped = counter.dropped_lines();
@@ -112,8 +120,9 @@ impl Background {
             let count = dropped - self.reported;
             let notice = format!("{count} lines were dropped, because the log was not read\n");
             self.queue.write_all(notice.as_bytes())?;
-            // If the queue dropped the notice too, do not count the notice as a lost line. The
-            // original lines remain to be reported.
+            // If the counter has not moved, the notice is queued, and covers all `count` lines.
+            // Otherwise the notice was dropped too. Skip only that one drop, so that the next
+            // notice reports the original lines.
             self.reported += if counter.dropped_lines() == dropped { count } else { 1 };
         }
         Ok(())
@@ -128,9 +137,10 @@ pub(crate) fn write_in_background() {
     *background() = Some(Background { queue, worker, reported: 0 });
 }
 
-/// Waits a moment for the background thread to write its messages, and ends it.
+/// Ends the background thread, and waits up to `FLUSH_TIMEOUT` for it to write its messages.
 pub(crate) fn flush() {
     let Some(Background { worker, .. }) = background().take() else { return };
+    // Nothing is sent: the receiver wakes when `flushing` is dropped, which is after `worker`.
     let (flushing, flushed) = mpsc::channel::<()>();
     // Drop the guard on another thread. If its own flush times out, it prints a message, and that
     // can block too.

@@ -13,9 +13,9 @@ pub struct Edit {
     pub name: &'static str,
     /// Its version in this program.
     pub version: u32,
-    /// The hash of its version and its schemas in this program.
+    /// The type's *shape* in this program: a hash of its version and its schemas.
     pub shape: u64,
-    /// How that shape relates to the active one.
+    /// How that shape relates to the *active* shape, which the cluster has recorded as in use.
     pub program: Program,
     /// The stored paths whose content this program would drop without declaring the removal.
     pub lost: BTreeSet<String>,

@@ -1,4 +1,7 @@
-//! The outcome of a proposed frame.
+//! The outcome of a proposed frame, which is one write.
+//!
+//! A frame is accepted or rejected for good, or this node does not know its outcome. A *commit*
+//! holds the log position of an accepted frame, and the state machine's reply.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -123,14 +126,14 @@ pub enum Rejection {
          serial"
     )]
     IdReused,
-    /// The frame's `valid_until` had passed when it was decided.
+    /// The frame's deadline, `valid_until`, had passed when it was decided.
     #[error("frame was not decided before its valid_until passed")]
     Expired,
     /// The validators decided that the frame is not allowed.
     #[error("validators refused the frame: {reason}")]
     Refused {
-        /// The error from [`StateMachine::validate`](crate::StateMachine::validate), or "forgotten"
-        /// if the session has since evicted it to stay within its limit.
+        /// The error from [`StateMachine::validate`](crate::StateMachine::validate). A retry may
+        /// get "forgotten" instead, because a group keeps only limited bytes for each session.
         reason: String,
     },
     /// The built-in store has refused the operation, for example because it is full, or because a

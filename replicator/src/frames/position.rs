@@ -1,4 +1,7 @@
 //! Positions of frames, and cursors and scopes of subscriptions.
+//!
+//! A *position*, such as `g0/1/42.0`, names a group, an epoch, a batch and a frame in that batch. A
+//! *cursor* is a subscriber's bookmark, with at most one position for each group.
 
 use std::collections::BTreeMap;
 use std::fmt;

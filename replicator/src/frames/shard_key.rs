@@ -96,7 +96,7 @@ fn check_names(org: &str, namespace: &str) -> Result<u16, NameError> {
     Ok(u16::try_from(org.len()).expect("checked against ORG_BYTES_MAX"))
 }
 
-/// Validates one name. `part` labels it in the error.
+/// Validates the name of an organisation or of a namespace. `part` says which, for the error.
 fn check(part: &'static str, name: &str, bytes_max: usize) -> Result<(), NameError> {
     // Fast path: every node parses the names in each batch, and nearly all use only these
     // characters.
@@ -104,7 +104,8 @@ fn check(part: &'static str, name: &str, bytes_max: usize) -> Result<(), NameErr
     if (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_plain) {
         return Ok(());
     }
-    // Application rules may hash the texts of `NameError`, so they must not change.
+    // An application may put these texts into its replies. Nodes compare a hash of all replies, so
+    // a changed text would make old and new builds disagree.
     let problem = if name.is_empty() {
         "is empty".into()
     } else if name.len() > bytes_max {
@@ -118,6 +119,7 @@ fn check(part: &'static str, name: &str, bytes_max: usize) -> Result<(), NameErr
     } else {
         return Ok(());
     };
+    // The name may be of any length, so the error quotes only its start.
     Err(NameError { part, name: name.chars().take(64).collect(), problem })
 }
 

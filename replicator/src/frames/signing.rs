@@ -24,13 +24,19 @@ type Rewrite = dyn Fn(&[u8]) -> Bytes + Send + Sync;
 /// Recreates a signer from its stored private key.
 type Resume = dyn Fn(&[u8]) -> io::Result<Signer> + Send + Sync;
 
-/// The signing key of one session. A proposer that restarts gets a new session, unless it has
-/// stored the [key](Self::key) and resumes the old one.
+/// The signing key of one session, which numbers the frames of one writer.
+///
+/// A writer that restarts gets a new session, unless it has stored the [key](Self::key) and resumes
+/// the old one.
 pub struct Signer {
     session: SessionId,
+    /// The number of groups over which namespaces are hashed, to find the group of a frame.
     groups: u32,
     sign: Box<Sign>,
+    /// Changes a payload before it is signed, if set; see `with_payloads`.
     rewrite: Option<Box<Rewrite>>,
+    /// The private key, and the function that recreates a signer from a stored key. `None` if the
+    /// driver cannot resume a session.
     resumable: Option<(Vec<u8>, Box<Resume>)>,
 }
 
@@ -54,8 +60,9 @@ impl Signer {
         Self { rewrite: Some(Box::new(rewrite)), ..self }
     }
 
-    /// Lets a proposer continue this session after a restart. `key` is the private key to store,
-    /// and `resume` recreates a signer from a stored key.
+    /// Lets a writer continue this session after a restart, so that it can safely repeat its
+    /// frames. `key` is the private key to store, and `resume` recreates a signer from a stored
+    /// key.
     #[must_use]
     pub fn resumable(
         self,
@@ -70,8 +77,8 @@ impl Signer {
         self.resumable.as_ref().map(|(key, _)| &**key)
     }
 
-    /// Returns the signer of an earlier session of this proposer, from that session's
-    /// [key](Self::key).
+    /// Returns the signer of an earlier session of this writer, from that session's stored
+    /// [key](Self::key). `self` only supplies the driver's way to build a signer.
     ///
     /// # Errors
     ///

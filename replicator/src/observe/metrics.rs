@@ -9,12 +9,13 @@ use crate::{GroupId, Histogram, NodeId};
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// The time from a proposal on this node to its answer, including timeouts. Each batch records
-    /// its first caller.
+    /// The time from a proposal on this node to its answer, including timeouts. Each batch adds one
+    /// sample, for its first proposal.
     pub proposals: Histogram,
-    /// The parts of that time.
+    /// The time of `proposals`, split into the steps that a proposal goes through.
     pub stages: Stages,
-    /// The time that read barriers take. Reads that are answered together record the first.
+    /// The time that reads wait until the node's state is fresh enough. Reads that are answered
+    /// together add one sample, for the first of them.
     pub reads: Histogram,
     /// The time to write and flush one block of the log. Empty with durability in memory.
     pub log_flushes: Histogram,
@@ -27,15 +28,15 @@ pub struct Metrics {
     pub proposals_failed: u64,
     /// Subscriptions that have failed or lost frames to compaction, and are not yet dropped.
     pub failed_subscriptions: u64,
-    /// Requests and messages that wait for the next round.
+    /// Requests and messages that wait for the next pass of the node's event loop.
     pub inbox_commands: u64,
     /// The bytes of records that were flushed to the log.
     pub log_written_bytes: u64,
-    /// The size of the log, without spare segments.
+    /// The size of the log, without the segment files that are kept for reuse.
     pub log_bytes: u64,
     /// The free space on the disk of the data directory, if known.
     pub disk_free_bytes: Option<u64>,
-    /// How the node shares out its disk.
+    /// How the node budgets its disk space.
     pub space: SpaceMetrics,
     /// A voter that is out of disk space, if too few voters have free space to form a quorum. This
     /// node then refuses ordinary writes, too.
@@ -48,7 +49,8 @@ pub struct Metrics {
     pub snapshots_installed: u64,
     /// Whether the previous run ended without closing the log: by a crash, a kill or a power loss.
     pub recovered_from_crash: bool,
-    /// Why the node could not give back the unused space in a group's last checkpoint.
+    /// For each affected group, why the node could not return the unused space in its last
+    /// checkpoint to the file system.
     pub shrink_failures: BTreeMap<GroupId, String>,
     /// Each group, in the order of their ids.
     pub groups: Vec<GroupMetrics>,
@@ -169,7 +171,8 @@ pub struct Stages {
     pub apply: Histogram,
 }
 
-/// The measurements of one group on a node.
+/// The measurements of one consensus group on a node. A frame is one write, and a batch is one log
+/// entry with any number of frames.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupMetrics {
@@ -185,11 +188,12 @@ pub struct GroupMetrics {
     pub pending_bytes: u64,
     /// Decided batches that the state machine has not applied yet.
     pub unapplied_batches: u64,
-    /// Reads that await their barrier.
+    /// Reads that wait until the node's state is fresh enough.
     pub pending_reads: u64,
     /// Open subscriptions.
     pub subscriptions: u64,
-    /// The size of the frames that the group [keeps](crate::Stateless) until they are released.
+    /// The size of the frames that the group [keeps](crate::Stateless) for subscribers, until the
+    /// program releases them for deletion.
     pub kept_bytes: u64,
     /// Whether the state machine asks to keep frames, but the group does not keep them yet because
     /// its protocol version is too old.

@@ -1,4 +1,7 @@
-//! A frame that can be proposed repeatedly and is applied at most once.
+//! A frame (one write) that can be proposed repeatedly and is applied at most once.
+//!
+//! The clones of an attempt share a *ticket*, which holds the frame's id and its consensus group.
+//! The *pool* is the part of a session that assigns ids. A *shard* is a namespace.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -25,6 +28,8 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    /// Creates an attempt with the ticket's id. If the ticket has followed a move of `shard`, the
+    /// frame is addressed to the namespace's new group.
     #[inline]
     pub(super) fn new(ticket: Arc<Ticket>, shard: &ShardKey, payload: Bytes) -> Self {
         let state = ticket.state.lock();
@@ -78,7 +83,7 @@ impl TicketState {
 
 impl Ticket {
     /// Returns a ticket for a new id in `group`. If the session knows that `shard` has moved, the
-    /// ticket is for its new group.
+    /// ticket is for its new group instead. Pass `None` for a frame that must not follow a move.
     pub(super) fn new(pool: Arc<Mutex<Pool>>, group: GroupId, shard: Option<&ShardKey>) -> Self {
         let mut locked = pool.lock();
         let moved_to = shard.and_then(|shard| locked.moved_to(shard));
@@ -91,6 +96,8 @@ impl Ticket {
 
     /// Creates the ticket for a frame id that `pool` has already assigned in `group`. `propose_all`
     /// assigns ids without tickets, and needs one only for a frame that fails.
+    ///
+    /// `submitted` says whether the frame may already have reached the log.
     pub(super) fn adopt(
         pool: &Arc<Mutex<Pool>>,
         group: GroupId,

@@ -25,8 +25,9 @@ pub enum SessionError {
         /// The cause, or `None` if the deadline passed.
         error: Option<ProposeError>,
     },
-    /// An earlier try was decided, but its reply is no longer retained. Without the reply, it is
-    /// unknown whether the built-in store applied or refused the operation.
+    /// An earlier try was decided, but the group keeps only limited bytes of replies, and has
+    /// dropped this one. Only the reply says whether the built-in store applied or refused the
+    /// operation, so that is unknown.
     #[error("decided at {position}, but the reply is no longer retained; read the state")]
     ReplyLost {
         /// The position of the frame.

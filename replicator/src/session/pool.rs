@@ -1,4 +1,8 @@
 //! The replicated sessions behind one `Session`, and the choice among them.
+//!
+//! A frame's id is a session id plus a *serial* number. A group remembers the decision on each
+//! serial until the writer *settles* it, which says that it needs the decision no more. A session
+//! may have only a limited number of unsettled serials, so the pool adds sessions as needed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -72,8 +76,11 @@ impl Pool {
         self.moves.get(shard).copied()
     }
 
-    /// [Assigns](Self::assign) a new frame id in `group`, to which `shard` has moved. Settles the
-    /// id that the old group has rejected, and remembers the move for later frames.
+    /// [Assigns](Self::assign) a new frame id in `group`, to which the namespace `shard` has moved.
+    /// Returns the id, and the signer of its session if frames are signed.
+    ///
+    /// Also settles the id that the old group has rejected, and remembers the move for later
+    /// frames.
     pub(super) fn follow_move(
         &mut self,
         (old_group, rejected): (GroupId, FrameId),
@@ -81,6 +88,7 @@ impl Pool {
         group: GroupId,
     ) -> (FrameId, Option<Arc<Signer>>) {
         self.set(old_group, rejected, SerialState::Finished);
+        // `moves` is only a cache: a forgotten move costs one more rejection.
         if self.moves.len() == MOVES_MAX {
             self.moves.clear();
         }
@@ -116,6 +124,7 @@ impl Pool {
         Ok(sessions.len() - 1)
     }
 
+    /// Returns the signing key of a session, or `None` if it has none or has left the pool.
     pub(super) fn signer(&mut self, id: SessionId) -> Option<Arc<Signer>> {
         self.session(id)?.signer.clone()
     }

@@ -25,6 +25,7 @@ pub struct Proposal {
     namespace: ShardKey,
     payload: Bytes,
     within: Duration,
+    /// Holds the proposal's id from its first call on. Clones share the cell, and so the id.
     ticket: Arc<OnceLock<Arc<Ticket>>>,
 }
 
@@ -58,6 +59,9 @@ impl Proposal {
 impl Session {
     /// Implements [`Replicator::propose`](crate::Replicator::propose) with this session.
     ///
+    /// The first call gives the proposal its id. Later calls reuse that id, so they return the same
+    /// decision instead of applying the payload again.
+    ///
     /// # Errors
     ///
     /// As [`decide`](Self::decide).
@@ -67,9 +71,12 @@ impl Session {
     /// As [`decide`](Self::decide).
     pub async fn decide_proposal(&self, proposal: &Proposal) -> Result<Decision, SessionError> {
         let Proposal { namespace, payload, .. } = proposal;
-        let ticket = proposal.ticket.get_or_init(|| self.ticket(namespace, true));
+        // If the namespace has moved to another group, the proposal goes there.
+        let follows_move = true;
+        let ticket = proposal.ticket.get_or_init(|| self.ticket(namespace, follows_move));
         let mut attempt = Attempt::new(Arc::clone(ticket), namespace, payload.clone());
         let decision = self.run(&mut attempt, proposal.within).await?;
+        // Report an operation that the state machine has refused as a rejection.
         self.judge(&attempt.frame, decision)
     }
 }

@@ -1,4 +1,5 @@
-//! Proposes any number of payloads in order.
+//! Proposes any number of payloads in order. A *chunk* holds the frames (writes) that are in flight
+//! to one consensus group. A frame is *open* until it has an outcome.
 //!
 //! ```text
 //!   payloads -> a chunk for each group -> propose_many until decided -> outcomes, in order
@@ -33,7 +34,7 @@ type Outcome = Result<Commit, SessionError>;
 
 /// A frame that has an id, but no outcome yet.
 struct Open {
-    /// The index of its payload.
+    /// The index of its payload in the caller's sequence.
     index: usize,
     frame: Frame,
     /// Whether the frame may have reached the log.
@@ -97,8 +98,9 @@ impl Session {
         }
     }
 
-    /// Builds the frame for a payload, with a new id. Returns it with the group that must decide
-    /// it.
+    /// Builds the frame for the payload at `index` of the caller's sequence, with a new id. Returns
+    /// it with the group that must decide it, which is the new group if `shard` is known to have
+    /// moved.
     fn number(&self, index: usize, mut shard: ShardKey, payload: Bytes) -> (GroupId, Open) {
         let (mut group, mut pool) = (self.backend.group(&shard), self.pool.lock());
         if let Some(moved_to) = pool.moved_to(&shard) {
@@ -114,7 +116,11 @@ impl Session {
         Attempt::new(Arc::new(ticket), &frame.shard, frame.payload)
     }
 
-    /// Proposes the chunks concurrently, and returns the outcomes in the order of the payloads.
+    /// Proposes the chunks concurrently. Returns each outcome with the index of its payload, in the
+    /// order of the payloads.
+    ///
+    /// Frames whose namespace has moved form new chunks for their new groups, and are proposed
+    /// again.
     async fn decide_chunks(&self, mut chunks: Chunks, within: Duration) -> Vec<(usize, Outcome)> {
         let (mut outcomes, mut deadline) = (Vec::new(), None);
         while !chunks.is_empty() {
@@ -127,7 +133,8 @@ impl Session {
             moved.sort_by_key(|(_, open)| open.index);
             chunks = Chunks::new();
             for (group, open) in moved {
-                // Two groups name each other while a move is under way.
+                // While a move is under way, the old and the new group each redirect to the other.
+                // So follow redirections only for `within`, counted from the first one.
                 let now = self.backend().now();
                 if now < *deadline.get_or_insert_with(|| deadline_after(now, within)) {
                     chunks.entry(group).or_insert_with(|| Chunk::new(group)).open.push(open);
@@ -179,8 +186,8 @@ impl Session {
         chunk
     }
 
-    /// Opens the frame's session in `group`, unless it is open already. Returns `false` on a
-    /// timeout.
+    /// Registers the frame's session with `group`, which takes frames only of sessions that it has
+    /// opened. Returns `true` once the session is open, and `false` on a timeout.
     async fn open_id_of(
         &self,
         group: GroupId,
@@ -194,7 +201,8 @@ impl Session {
         self.open(&self.pool, frame, (group, signer.as_deref()), deadline).await
     }
 
-    /// Proposes frames of one open id and one group once.
+    /// Proposes the frames in `open` once, and records whether they may have reached the log. They
+    /// must all belong to `group`, and to one session that is already open there.
     async fn submit_many(
         &self,
         group: GroupId,
@@ -202,6 +210,7 @@ impl Session {
         deadline: Instant,
     ) -> Result<Vec<Decision>, ProposeError> {
         let first = open[0].frame.id;
+        // Each frame carries `settled`: the group may forget the decisions on lower serial numbers.
         let settled = self.pool.lock().start(group, first).settled;
         let signer = self.pool.lock().signer(first.session);
         let mut frames =
@@ -209,7 +218,8 @@ impl Session {
         sign(signer.as_deref(), &mut frames)?;
         let left = deadline.saturating_duration_since(self.backend().now());
         let answer = self.backend().propose_many(frames, left).await;
-        // The id may have ended after some of the frames.
+        // After `SessionEnded`, the frames may still have been decided in part: the session may
+        // have ended after the first few.
         let is_refused =
             answer.as_ref().is_err_and(|it| !it.may_commit() && *it != ProposeError::SessionEnded);
         open.iter_mut().for_each(|it| it.may_commit |= !is_refused);
@@ -260,15 +270,20 @@ impl Chunk {
         Self { group, open: Vec::new(), outcomes: Vec::new(), moved: Vec::new(), bytes: 0 }
     }
 
-    /// Returns how many open frames have the id of the first. The frames that arrive from several
-    /// groups may need more than one id, and each id has its own signer.
+    /// Returns how many open frames at the front belong to the same session as the first.
+    ///
+    /// One call can propose only these together, because each session has its own signer. A chunk
+    /// can span sessions when it collects moved frames from several groups.
     fn leading_run(&self) -> usize {
         let id = |open: &Open| open.frame.id.session;
         let first = self.open.first().map(id);
         self.open.iter().take_while(|it| Some(id(it)) == first).count()
     }
 
-    /// Records the decisions on the first open frames.
+    /// Records `decisions`, which belong to the first open frames, in order.
+    ///
+    /// A frame with a final decision gets its outcome. A frame whose namespace has moved gets a new
+    /// id, and goes to `moved`. Frames without a decision stay open for the next try.
     fn record(&mut self, decisions: Vec<Decision>, session: &Session) {
         self.outcomes.reserve(decisions.len());
         let (mut decisions, mut is_rejected) = (decisions.into_iter(), false);
@@ -289,18 +304,24 @@ impl Chunk {
                 Ok(Decision::Reject(why)) => Err(SessionError::Rejected(why)),
                 Err(error) => Err(error),
                 Ok(Decision::Timeout | Decision::Undecided) => {
-                    // After a rejection, drop the frames that were never sent.
+                    // The sequence stops at a rejection, so drop later frames that were never sent.
+                    // A frame that was sent stays open, because its outcome must be reported.
                     self.open.extend((open.may_commit || !is_rejected).then_some(open));
                     continue;
                 }
             };
+            // The decision has arrived, so the group may forget it.
             session.pool.lock().set(self.group, frame.id, SerialState::Finished);
             is_rejected |= outcome.is_err();
             self.outcomes.push((open.index, outcome));
         }
     }
 
-    /// Fails the first open frame, and the later ones that were sent. The others get no outcome.
+    /// Ends the chunk after an error or a timeout. `error` builds a frame's outcome from an attempt
+    /// with which the caller can resume that frame.
+    ///
+    /// The first open frame fails, and so do later ones that may have reached the log. The others
+    /// were never sent, and get no outcome.
     fn fail(&mut self, session: &Session, error: impl Fn(Attempt) -> SessionError) {
         for (at, open) in self.open.drain(..).enumerate() {
             if at == 0 || open.may_commit {

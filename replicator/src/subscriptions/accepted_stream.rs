@@ -111,6 +111,8 @@ struct StreamHandler(Arc<Handover>);
 
 #[async_trait]
 impl Handler for StreamHandler {
+    /// Hands `batch` to the stream, and waits until the stream's reader has taken every frame. A
+    /// slow reader thus slows the subscription, and only one batch is buffered.
     async fn handle_with_cursor(
         &self,
         batch: &[Accepted],

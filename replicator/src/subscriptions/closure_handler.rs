@@ -24,12 +24,14 @@ impl<F> Handler for ClosureHandler<F>
 where
     F: FnMut(&[Accepted], &Cursor) -> Result<(), Box<dyn Error + Send + Sync>> + Send + 'static,
 {
+    /// Calls the closure with the accepted frames, and the cursor from which to resume after them.
     async fn handle_with_cursor(
         &self,
         batch: &[Accepted],
         _: Option<&[Bytes]>,
         cursor: &Cursor,
     ) -> Result<(), HandlerError> {
+        // The mutex lets `&self` call an `FnMut`. A panic of the closure poisons it.
         let closure = self.0.lock();
         let mut closure =
             closure.map_err(|_| HandlerError::new("the closure has panicked before"))?;

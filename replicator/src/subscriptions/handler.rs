@@ -69,11 +69,12 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Returns whether the handler must never get a refused command of a replicated type.
+    /// Returns whether the handler must never get a command that a replicated type has refused.
     ///
-    /// Nodes [mark](crate::Outcomes::void) refused commands, and do not deliver them. Old log
-    /// entries may lack these marks. If this returns `true`, a subscription that would read those
-    /// entries fails with [`Compacted`](crate::SubscribeError::Compacted).
+    /// Such a command is in the log, but has changed nothing. Nodes [mark](crate::Outcomes::void)
+    /// it as *void*, and do not deliver it. Old log entries may lack these marks. If this returns
+    /// `true`, a subscription that would read those entries fails with
+    /// [`Compacted`](crate::SubscribeError::Compacted).
     fn needs_void_marks(&self) -> bool {
         false
     }

@@ -22,7 +22,8 @@ pub const UNSAFE_CHANGE: &str = "unsafe policy change: ";
 /// Begins the detail of a denial that refuses all writes since a driver switch or a restore.
 pub const LOCKOUT: &str = "the rules are from another driver";
 
-/// In a denial by the default rules, separates the detail from the advice on how to get the right.
+/// The middle of the error with which a node denies a request while the cluster has no access
+/// rules. The text before it says what was denied, and the text after it how to get the right.
 pub const DEFAULT_RULES: &str =
     "; without access rules, only the names in cluster.admin have rights; ";
 
@@ -107,8 +108,11 @@ impl<'a> FrozenText<'a> {
     }
 }
 
-/// Returns whether the text of a denial says how to get the right.
+/// Returns whether the error for a denied request already says how to get the missing right, so
+/// that the caller need not add its own advice.
 pub fn has_advice(denial: &str) -> bool {
+    // `Lockout` is the error for rules that deny all writes since a driver switch or a restore. Its
+    // text includes the advice.
     FrozenText::parse(denial) == Some(FrozenText::Lockout) || denial.contains(DEFAULT_RULES)
 }
 

@@ -26,6 +26,7 @@ pub fn decode_all<'a, T: Deserialize<'a>>(
 
 type Decoder<'a> = Deserializer<ReadRefReader<'a, [u8]>>;
 
+/// Returns a decoder that borrows from `bytes`, and fails on nesting beyond `depth_max`.
 #[inline]
 fn decoder(bytes: &[u8], depth_max: usize) -> Decoder<'_> {
     let mut decoder = Deserializer::from_read_ref(bytes);

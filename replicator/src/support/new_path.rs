@@ -49,12 +49,15 @@ pub fn check(path: &Path) -> Result<(), UnusualPath> {
     if let Some(control) = text.chars().find(|it| it.is_control()) {
         return Err(UnusualPath::Control(control));
     }
+    // A path that begins with `/`, `./` or `../` is taken as intended.
     let Some(Component::Normal(first)) = path.components().next() else { return Ok(()) };
     let first = first.to_string_lossy();
+    // Refuse a leading symbol such as `~`, and the marks of a host, a variable or a Windows path.
     let start = first.chars().next().filter(|it| !it.is_alphanumeric() && !"._".contains(*it));
     if let Some(unusual) = start.or_else(|| first.chars().find(|it| ":$\\".contains(*it))) {
         return Err(UnusualPath::Relative(unusual));
     }
+    // Refuse a backup URL with a forgotten colon, such as `s3//bucket`.
     let is_scheme = ["s3", "file"].iter().any(|it| first.eq_ignore_ascii_case(it));
     if is_scheme && text[first.len()..].starts_with("//") { Err(UnusualPath::Url) } else { Ok(()) }
 }

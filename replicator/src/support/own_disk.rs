@@ -1,5 +1,8 @@
 //! What the host needs from a state machine that keeps its state in a database of its own.
 //!
+//! The *host* is the node's runtime. With each transaction, it commits *records* of its own to the
+//! database, such as the log position.
+//!
 //! Applications implement `quorate::database::Database`, which documents the contract.
 
 use std::any::Any;
@@ -89,7 +92,7 @@ pub enum DatabaseError {
          log or from a peer, or else restore a backup"
     )]
     ChecksumMismatch,
-    /// The state machine cannot restore its own records.
+    /// The state machine cannot restore the bookkeeping records that it has stored in the database.
     #[error("{}", .0.problem)]
     MachineRecords(RestoreError),
     /// The database is not open.
@@ -107,6 +110,8 @@ impl DatabaseError {
     }
 }
 
+/// Formats the error of a database's `method` with its chain of causes. Skips a cause that the
+/// message already contains, because many errors quote their source.
 fn describe_failure(method: &str, error: &(dyn Error + 'static)) -> String {
     let mut message = format!("`{method}` returned: {error}");
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {

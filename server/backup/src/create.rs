@@ -1,4 +1,8 @@
-//! Makes a backup.
+//! Makes a backup: writes a node's state as *chunks*, and then a *manifest* that lists them.
+//!
+//! Backups at one location share chunks, and a *prune* deletes those that no manifest lists. A
+//! *lease* is an object at the location that announces a running backup or prune. A *timeline* is
+//! one history of a cluster's data; each restore begins a new one.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -58,10 +62,13 @@ pub struct Created {
     pub continues: Option<bool>,
 }
 
-/// A backup that the node has prepared, and the backups that existed at that time.
+/// A backup whose state the node has prepared, but of which nothing is written yet.
 struct Begun {
+    /// The backups that existed at that time. If the list changes, the backup must begin again.
     ids: Vec<BackupId>,
+    /// The newest intact backup among `ids`, which the new one follows.
     previous: Option<BackupInfo>,
+    /// Reads the prepared state from the node.
     source: Box<dyn BackupSource>,
 }
 
@@ -101,12 +108,15 @@ impl Repository {
     ) -> Result<Begun, BackupError> {
         let previous = self.newest_intact(&ids).await?;
         let groups = previous.iter().flat_map(|previous| &previous.head.groups);
+        // Pass on where the predecessor ends, so that the node can include the log since then.
         let positions = groups.map(|group| group.position).collect();
         let request = BackupRequest { consistency: options.consistency, previous: positions };
         let source = node.admin().backup(request, options.within).await?;
         Ok(Begun { ids, previous, source })
     }
 
+    /// Writes a backup while the caller holds `lease`. `begun` is the state that the node has
+    /// prepared before the lease was taken, if any.
     async fn create(
         &self,
         node: &dyn Replicator,
@@ -114,14 +124,18 @@ impl Repository {
         begun: Option<Begun>,
         lease: &mut Lease<'_>,
     ) -> Result<Created, BackupError> {
+        // A running prune could delete chunks that this backup reuses, so let it finish.
         wait_for_others(lease, options).await?;
         let ids = self.list().await?;
+        // Prepare the state now if that was not done, or if the list of backups has changed since.
         let Begun { ids, previous, mut source } = match begun.filter(|it| it.ids == ids) {
             Some(begun) => begun,
             None => self.begin(node, options, ids).await?,
         };
+        // These chunks need not be written again. A full backup rewrites all.
         let stored = if options.full { HashMap::new() } else { chunks::list(&self.store).await? };
         let (owner, mut manifest) = (Owner::of_source(&*source), Manifest::new(&*source));
+        // The predecessor must be of the same cluster and timeline, and not of a later state.
         if let Some(previous) = &previous {
             owner.check(&self.store, previous)?;
             self.check_successor(previous, &manifest.head)?;
@@ -143,9 +157,12 @@ impl Repository {
             owner.check(&self.store, &first)?;
         }
         let id = BackupId::of(number, &bytes);
+        // Writing the manifest completes the backup. First confirm that the lease still holds,
+        // because a prune could otherwise have deleted the new chunks.
         lease.renew().await?;
         self.store.put(&repository::name(id), bytes.into()).await?;
         let backup = manifest.info(id);
+        // Report whether any moment since the predecessor can be restored.
         let continues = previous.map(|previous| backup.continues(&previous));
         Ok(Created { backup, written_bytes, continues })
     }

@@ -84,6 +84,7 @@ impl Schedule {
         if config.url.is_empty() {
             return Ok(None);
         }
+        // Notify the node that this setting is handled, or it reports that no backup service runs.
         node.report_service("backup.url");
         if let Some(unusual) = config.unusual_path() {
             let problem = format!("this node makes no backups, because backup.url {unusual}");
@@ -105,6 +106,8 @@ impl Schedule {
             backups: Task::new("backup"),
             prunes: Task::new("prune"),
         };
+        // Both channels signal by being dropped. Dropping `running` stops the thread, and the
+        // thread drops `ending` when it has finished.
         let ((running, stopped), (ending, ended)) = (oneshot::channel(), oneshot::channel());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(BackupError::Thread)?;
@@ -114,6 +117,7 @@ impl Schedule {
                     _ = stopped => {}
                     () = worker.run() => {}
                 }
+                // Delete the lease of an interrupted backup, so that it delays no other node.
                 let _ = timeout(RELEASE_TIMEOUT, worker.repository.release()).await;
             });
             // A stalled backup disk must not keep the node from closing.

@@ -380,21 +380,26 @@ async fn expiry(deadline: Option<Instant>) -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
+/// Returns whether the request uses gRPC. Other requests use the JSON form of the etcd API.
 fn has_grpc_body(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
 }
 
+/// Returns whether the client wants the call to fail while the cluster has no leader, as etcd's
+/// `WithRequireLeader` asks. The second header is the JSON form of the first.
 fn needs_leader(headers: &HeaderMap) -> bool {
     let names = ["hasleader", "grpc-metadata-hasleader"];
     names.iter().any(|name| headers.get(*name).is_some_and(|value| value == "true"))
 }
 
-/// Limits how long a call that requires a leader waits for a node that is not ready.
+/// Limits how long a call waits for a node that is not ready, if its client has asked to fail while
+/// there is no leader (etcd's `WithRequireLeader`).
 ///
-/// Returns the time of a failover, and the "no leader" response to send after it. Returns `None`
-/// for other calls.
+/// Returns the time to wait, which is enough for an election, and the "no leader" response to send
+/// after it. Returns `None` for other calls, which wait as usual.
 pub(crate) fn impatience(headers: &HeaderMap) -> Option<(Duration, Response)> {
     let encoding = if has_grpc_body(headers) { Encoding::Grpc } else { Encoding::Json };
+    // The client is not authenticated yet, so this short response counts against no limits.
     let recipient = Recipient { holder: Holder::default(), transfers: None };
     needs_leader(headers)
         .then(|| (FAILOVER_TIME, respond(encoding, Err(NO_LEADER.into()), recipient)))

@@ -22,8 +22,10 @@ pub(crate) enum JsonError {
     NotList,
     #[error("expected an integer")]
     NotInteger,
+    /// The number is a float with more than 14 digits, which a Lua client may have rounded.
     #[error("expected all digits of the integer")]
     Rounded,
+    /// The value is none of the `names` of an enumeration.
     #[error("expected one of {}", .names.join(", "))]
     NotOneOf { names: Names },
     #[error("expected true or false")]
@@ -32,6 +34,7 @@ pub(crate) enum JsonError {
     NotString,
     #[error("expected base64")]
     NotBase64,
+    /// The field `name` of an object has the error `cause`.
     #[error("{name}: {cause}")]
     InField { name: &'static str, cause: Box<Self> },
 }
@@ -74,7 +77,11 @@ impl ObjectReader {
         Ok(Self(fields))
     }
 
-    /// Takes a field under its name, or under that name in camel case.
+    /// Removes a field from the object, and decodes it. A missing or null field gives the default,
+    /// as in protobuf.
+    ///
+    /// `name` is in snake case, and its camel-case form is accepted too. If the field is an
+    /// enumeration, `names` lists the names of its values.
     pub(crate) fn field<T: Json>(
         &mut self,
         name: &'static str,

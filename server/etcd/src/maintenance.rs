@@ -98,14 +98,22 @@ pub(crate) async fn defragment(tenant: &Tenant, _: Empty) -> Result<HeaderOnly, 
     Ok(HeaderOnly { header: tenant.header(tenant.summary(true).await?.0) })
 }
 
-/// Hashes this node's keys at a revision. The result is comparable only among quorate's nodes.
+/// Answers etcd's `HashKV`: returns a CRC-32 of this node's keys at a revision. The result is
+/// comparable only among quorate's nodes.
+///
+/// `tenant` gives access to the key space with the rights of the calling client.
 pub(crate) async fn hash(tenant: &Tenant, request: HashRequest) -> Result<HashResponse, Status> {
+    // Read the local state, without a quorum, because the caller compares nodes.
+    let is_serializable = true;
+    // The revision to hash. A request for 0 means the current one, which the first page reports.
     let mut at = Some(request.revision).filter(|revision| *revision > 0);
+    // `next` is the first key of the next page, and `revision` the current one at the first page.
     let (mut hash, mut next, mut revision) = (0, Some(Bytes::from_static(KeyRange::ALL.key)), None);
     while let Some(key) = &next {
         let rest = Range { revision: at, ..Range::new(KeyRange { key, ..KeyRange::ALL }) };
-        let (now, page) = tenant.ask(protocol::HASH, &(rest, hash), true).await?;
+        let (now, page) = tenant.ask(protocol::HASH, &(rest, hash), is_serializable).await?;
         revision.get_or_insert(now);
+        // Read all further pages at the same revision.
         at = at.or(revision);
         (hash, next) = page;
         // Let other tasks run between pages, because a serializable read never yields.
@@ -114,7 +122,7 @@ pub(crate) async fn hash(tenant: &Tenant, request: HashRequest) -> Result<HashRe
     Ok(HashResponse {
         header: tenant.header(revision.unwrap_or_default()),
         hash,
-        compact_revision: tenant.summary(true).await?.1.compacted,
+        compact_revision: tenant.summary(is_serializable).await?.1.compacted,
         hash_revision: at.unwrap_or_default(),
     })
 }

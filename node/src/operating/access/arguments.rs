@@ -184,15 +184,18 @@ impl Amounts {
     }
 }
 
-/// Why a text is not the public key of a principal.
+/// Why an argument is not a public key with which a principal (a named client) can sign its calls.
 #[derive(Debug, thiserror::Error)]
 enum PublicKeyError {
+    /// The text is not the encoding of a key.
     #[error(transparent)]
     Syntax(#[from] ParseError),
+    /// The text decodes, but the key is unsafe, such as an Ed25519 point of small order.
     #[error(transparent)]
     Unusable(#[from] Malformed),
 }
 
+/// Parses a principal's public signing key from an argument, and refuses an unsafe key.
 fn public_key(text: &str) -> Result<PublicKey, PublicKeyError> {
     let key = PublicKey::try_from(text.to_owned())?;
     key.check_usable()?;

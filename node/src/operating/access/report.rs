@@ -1,4 +1,7 @@
 //! Prints an access policy, with the default rules of the node if they are known.
+//!
+//! A *principal* is the name of a client. While the policy has no rules, the *default rules* apply:
+//! they give all rights to the principals in the node's setting `cluster.admin`.
 
 use quorate::access::{Limit, Policy, Right, Rule};
 use serde_json::{Value, json};
@@ -55,10 +58,15 @@ pub(super) fn text(policy: &Policy, defaults: Option<&Policy>) -> String {
     lines.join("\n")
 }
 
+/// Returns one line with the version of `policy` and its number of rules.
+///
+/// If the policy has no rules, the line says which principals have rights under `defaults`, the
+/// node's default rules. `defaults` is `None` if they are unknown.
 pub(super) fn summary(policy: &Policy, defaults: Option<&Policy>) -> String {
     let rules = match policy.rules().count() {
         0 => match defaults.map(administrators).as_deref() {
             None => "no rules".into(),
+            // `cluster.admin` names no principal, so the node restricts none.
             Some([]) => "no rules, so every principal may do everything".into(),
             Some(names) => {
                 format!(
@@ -73,6 +81,7 @@ pub(super) fn summary(policy: &Policy, defaults: Option<&Policy>) -> String {
     format!("policy version {}: {rules}", policy.version())
 }
 
+/// Returns the principals to which the default rules give all rights.
 fn administrators(defaults: &Policy) -> Vec<&str> {
     defaults.rules().filter(|rule| rule.rights == [Right::Admin]).map(|it| it.principal).collect()
 }

@@ -1,4 +1,7 @@
 //! The settings of the shared `node.toml` that come from options, or from an earlier cluster.
+//!
+//! All nodes of a cluster with a secret use copies of one *shared directory*. It holds the secret,
+//! `node.toml`, and the tokens and TLS files that `node.toml` names.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -47,9 +50,12 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// Builds the settings from `arguments` and from the earlier cluster, if any. Also copies that
-    /// cluster's transport and administrators to `cluster`.
+    /// Builds the shared `node.toml` and its files from `arguments`, and from the settings of an
+    /// earlier cluster if `--like` or `--from` leads to one. Also updates the transport and the
+    /// administrators of `cluster` to match.
     pub(crate) fn of(cluster: &mut Cluster, arguments: &InitClusterArgs) -> Result<Self, Failure> {
+        // Start from the earlier settings: the file of `--like`, or else the `node.toml` next to
+        // the data directory of `--from`, if that node has a secret.
         let beside = cluster.from.as_ref().map(|(_, data)| data.with_file_name(NODE_FILE));
         let beside =
             beside.filter(|file| file.with_file_name("secret.key").exists() && file.exists());
@@ -57,12 +63,16 @@ impl Services {
             Some(file) => inherit(file, cluster)?,
             None => Default::default(),
         };
+        // The settings that the new cluster needs override the inherited ones.
         let base = cluster.shared_toml(program::name());
         for (name, keys) in base.parse::<Table>().expect("the program has written it") {
             section(&mut table, &name).extend(keys.as_table().cloned().unwrap_or_default());
         }
+        // Unless the earlier settings say otherwise, replace unreachable voters and let a node with
+        // corrupt data join again.
         section(&mut table, "cluster").entry("replace_silent").or_insert(true.into());
         section(&mut table, "node").entry("rejoin_if_damaged").or_insert(true.into());
+        // An inherited `cluster.admin` would take precedence over `--admin`, so remove it.
         if let Some(admin) = &arguments.admin {
             section(&mut table, "cluster").remove("admin");
             cluster.admin.clone_from(admin);
@@ -72,6 +82,7 @@ impl Services {
         let is_ipv4 = |host: &str| host == "localhost" || host.parse::<Ipv4Addr>().is_ok();
         let all =
             if cluster.nodes.values().all(|it| is_ipv4(it.host())) { "0.0.0.0" } else { "[::]" };
+        // Both APIs authenticate with tokens, so make sure that a file for them exists.
         if arguments.http.or(arguments.etcd).is_some() {
             files
                 .entry(TOKENS_FILE.into())
@@ -85,16 +96,19 @@ impl Services {
         ] {
             section(&mut table, name).extend(value.map(|value| (key.into(), value.into())));
         }
+        // Drop empty sections. Parsing has lost the opening comment of `base`, so put it back.
         table.retain(|_, keys| keys.as_table().is_some_and(|keys| !keys.is_empty()));
         let comment = base.split_once("\n\n").map_or("", |(comment, _)| comment);
         let config = format!("{comment}\n\n{table}");
         Ok(Self { config, files })
     }
 
-    /// Returns the setting `cluster.admin`, and the principals of the tokens and of the etcd API.
+    /// Returns the setting `cluster.admin`, and the names (principals) under which tokens and etcd
+    /// clients will appear in access rules.
     pub(crate) fn principals(&self) -> (String, Vec<String>) {
         let config = Config::builder().text(NODE_FILE, self.config.clone()).build();
         let Config { cluster, etcd, .. } = config.unwrap_or_default();
+        // Each line of the tokens file is `NAME TOKEN`, or a comment.
         let lines = self.files.get(TOKENS_FILE).into_iter().flat_map(|text| text.lines());
         let tokens = lines.filter_map(|line| line.split_whitespace().next());
         let mut names = Vec::from_iter(tokens.filter(|it| !it.starts_with('#')).map(String::from));
@@ -118,7 +132,8 @@ impl Services {
     }
 }
 
-/// Returns the settings and the files of an earlier cluster.
+/// Reads the `node.toml` of an earlier cluster. Returns the settings to keep, and the contents of
+/// the token and TLS files that they name. Copies its transport and administrators to `cluster`.
 fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Files), Failure> {
     let read = |file: &Path| fs::read_to_string(file).map_err(|error| Failure::file(file, &error));
     let text = read(file)?;
@@ -133,6 +148,7 @@ fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Files), Failure
     for (name, keys) in NOT_KEPT {
         section(&mut table, name).retain(|key, _| !keys.contains(&key));
     }
+    // QUIC is the default of `--transport`, so treat it as not chosen, and inherit the transport.
     if cluster.transport == QUIC {
         cluster.transport.clone_from(&config.transport.kind);
     }
@@ -148,6 +164,8 @@ fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Files), Failure
         eprint_line(&format!("unless --backup is given, the new cluster backs up to {url}\n"));
     }
     let (mut files, directory) = (Files::new(), file.with_file_name(""));
+    // `cluster.admin` goes into the new secret, so take the administrators from the earlier secret.
+    // If only `node.toml` names them, clear the field: that setting stays in `table`.
     let secret = ClusterSecret::read(&directory.join(&config.cluster.secret_file));
     let of_secret = secret.map(|text| ClusterSecret::admin_in(&text)).unwrap_or_default();
     if !of_secret.is_empty() || !config.cluster.admin.is_empty() {
@@ -156,6 +174,7 @@ fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Files), Failure
     if !config.http.tokens_file.as_os_str().is_empty() {
         files.insert(TOKENS_FILE.into(), read(&directory.join(&config.http.tokens_file))?);
     }
+    // Copy each TLS file with a relative path, under a name such as `http.certificate`.
     for (name, keys) in TLS_FILES {
         for key in keys {
             if let Some(Value::String(path)) = section(&mut table, name).get_mut(*key)

@@ -107,11 +107,12 @@ pub(crate) struct RestoreArgs {
     pub(crate) jump: JumpArgs,
 }
 
+/// A time argument is not an RFC 3339 timestamp in UTC.
 #[derive(Debug, thiserror::Error)]
 #[error("expected UTC, as in 2027-03-01T14:30:00Z")]
 struct NotUtc;
 
-/// Requires the `Z`, so that no local time is mistaken for UTC.
+/// Parses an RFC 3339 timestamp. Requires the `Z`, so that no local time is mistaken for UTC.
 fn parse_moment(text: &str) -> Result<SystemTime, NotUtc> {
     humantime::parse_rfc3339(text).map_err(|_| NotUtc)
 }

@@ -1,4 +1,4 @@
-//! The errors of a store.
+//! The errors of the object store that holds backups. Its *backend* is a directory or S3.
 
 use quorate_replicator::{ErrorKind, into_error};
 use thiserror::Error;
@@ -57,7 +57,9 @@ into_error!(StoreError);
 /// A failure of a backend, to which the store adds the operation and the object.
 #[derive(Debug)]
 pub(crate) enum Failure {
+    /// The object is larger than this limit in bytes, which the reader has set.
     TooLarge(u64),
+    /// Any other failure, with its message.
     Other(String),
 }
 

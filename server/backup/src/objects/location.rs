@@ -1,4 +1,4 @@
-//! Parses the location of a store.
+//! Parses the location of backups: a path, `file:///PATH` or `s3://BUCKET/PREFIX`.
 
 use std::io;
 use std::path::PathBuf;
@@ -20,17 +20,21 @@ pub(crate) enum Location<'a> {
 /// Why a text is not a valid backup location.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocationError {
+    /// The path is probably a mistake, such as one with an unexpanded `~`.
     #[error("the location {0}; {FORMS}")]
     UnusualPath(UnusualPath),
     #[error("invalid file URL; expected file:///PATH in UTF-8")]
     FileUrl,
     #[error("unsupported location `{scheme}://…`; {FORMS}")]
     Scheme { scheme: String },
+    /// The path cannot be made absolute.
     #[error("invalid directory {path:?}: {cause}")]
     Directory { path: String, cause: io::Error },
 }
 
 impl<'a> Location<'a> {
+    /// Parses a path or a URL.
+    ///
     /// Errors name only the scheme, because the rest of a URL may contain a password.
     pub(crate) fn parse(text: &'a str) -> Result<Self, LocationError> {
         match text.split_once("://") {

@@ -54,11 +54,14 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    /// Connects to the etcd server to import from, and logs in if `options` has a user. `within`
+    /// limits the connection attempt and each later call.
     pub(super) async fn open(
         options: SourceOptions,
         within: Duration,
     ) -> Result<Self, ImportError> {
         let url: Uri = options.url.parse().map_err(|_| ImportError::Url)?;
+        // Accept only `SCHEME://HOST:PORT`.
         let (Some(host), Some(_), "/") = (url.host(), url.port_u16(), url.path()) else {
             return Err(ImportError::Url);
         };
@@ -68,8 +71,9 @@ impl Connection {
             (Some("https"), Some(authority)) => {
                 let identity = options.identity_files.as_ref();
                 let tls = tls(authority, identity)?.domain_name(host.trim_matches(['[', ']']));
-                let suspect = identity.map_or(authority, |(_, key)| key);
-                endpoint.tls_config(tls).map_err(|error| unusable(suspect, causes(&error)))?
+                // tonic's error names no file. The client's key is the likeliest cause, if any.
+                let blamed_file = identity.map_or(authority, |(_, key)| key);
+                endpoint.tls_config(tls).map_err(|error| unusable(blamed_file, causes(&error)))?
             }
             _ => return Err(ImportError::Url),
         };
@@ -124,12 +128,15 @@ impl Connection {
         in_time(self.within, self.send(method, requests)).await
     }
 
+    /// Starts the gRPC call `method`, such as `KV/Range`, and returns the stream of its responses.
+    /// A failed connection is reported as `Unavailable`.
     async fn send<R: Message + 'static, T: Message + Default + 'static>(
         &mut self,
         method: &str,
         requests: impl Stream<Item = R> + Send + 'static,
     ) -> Result<Streaming<T>, Status> {
         let mut request = Request::new(requests);
+        // Make an etcd member without a leader fail the call, instead of stalling it.
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -160,6 +167,7 @@ fn failed(error: impl Error + 'static) -> Status {
     Status::unavailable(causes(&error))
 }
 
+/// Joins the messages of `error` and its sources, without immediate repetitions.
 fn causes(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| (*error).source());
     let mut texts: Vec<_> = causes.map(ToString::to_string).collect();
@@ -171,8 +179,11 @@ fn unusable(path: &Path, problem: impl ToString) -> ImportError {
     ImportError::File { path: path.into(), problem: problem.to_string() }
 }
 
-/// Loads the TLS files. They are validated here, because tonic's errors do not name the file and
-/// can quote a private key.
+/// Loads the CA certificate `authority`, and the client's `identity` (its certificate file and key
+/// file) if given.
+///
+/// The files are validated here, because tonic's errors do not name the file and can quote a
+/// private key.
 fn tls(
     authority: &Path,
     identity: Option<&(PathBuf, PathBuf)>,

@@ -1,4 +1,5 @@
-//! Identifies the sender of a request.
+//! Identifies the sender of a request. Its *principal* is the name under which the access rules
+//! know the sender, and comes from a token or a TLS certificate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -51,8 +52,8 @@ impl fmt::Display for Principal {
     }
 }
 
-/// A principal name that is invalid in access rules. The message omits the name, because it may be
-/// a token in the wrong place.
+/// A principal's name has a length or a character that access rules do not allow. The message omits
+/// the name, because a user may have written a secret token in its place.
 #[derive(Debug, thiserror::Error)]
 #[error("a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @")]
 pub(crate) struct InvalidName;

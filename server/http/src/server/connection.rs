@@ -194,7 +194,10 @@ async fn distrust(accepted: &Accepted) -> String {
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
-/// Performs the TLS handshake, if the server has TLS.
+/// Performs the TLS handshake, if the server has TLS. Logs why a certificate is refused.
+///
+/// Returns the socket, whose writes fail if the client stops reading, and what the handshake has
+/// shown about the client.
 async fn open(stream: TcpStream, acceptor: &Acceptor) -> io::Result<(Box<dyn Socket>, Handshake)> {
     let stall_timeout = acceptor.client_timeout;
     stream.set_nodelay(true)?;
@@ -206,6 +209,8 @@ async fn open(stream: TcpStream, acceptor: &Acceptor) -> io::Result<(Box<dyn Soc
     };
     let client = stream.peer_addr()?;
     let refuse = |reason: &String| acceptor.refused.note(client, reason);
+    // Detect plain HTTP on the TLS port. Keep that connection, so that its request can be answered
+    // with the advice to use TLS.
     let mut first = [0];
     stream.peek(&mut first).await?;
     let socket = StallGuard::new(stream, stall_timeout);
@@ -220,6 +225,9 @@ async fn open(stream: TcpStream, acceptor: &Acceptor) -> io::Result<(Box<dyn Soc
                 .trust(chain)
                 .inspect_err(|error| refuse(&error.to_string()))
                 .map_err(io::Error::other)?;
+            // A trusted certificate has no subject if another authority has issued it, and the
+            // setting `etcd.client_names` does not map its name. Only log that: the connection
+            // stays open, but its certificate names no client.
             if subject.is_none()
                 && let Ok(CertificateInfo { common_name, .. }) =
                     CertificateInfo::from_der(&chain[0])

@@ -25,10 +25,12 @@ use crate::server::tokens::Tokens;
 /// Why the server does not trust the TLS certificate of a client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertificateError {
+    /// The certificate cannot be parsed.
     #[error(transparent)]
     Unreadable(#[from] CredentialError),
     #[error("the certificate is revoked")]
     Revoked,
+    /// The certificate fails verification, for example because of its issuer or its dates.
     #[error(transparent)]
     Untrusted(#[from] TrustError),
 }
@@ -168,6 +170,8 @@ impl Credentials {
         reloaded
     }
 
+    /// Updates the node's status with the failures of the last reload, or clears that problem if
+    /// there were none. Also reports the certificates' expiry.
     fn report(&self, node: &AnyNode) {
         let failures = self.failures.lock();
         let message = |failure| format!("the HTTP server cannot reload: {failure}");
@@ -176,6 +180,8 @@ impl Credentials {
         self.report_certificates(node);
     }
 
+    /// Passes the node the certificate that expires first in each loaded file, so that its status
+    /// and metrics can warn in time.
     fn report_certificates(&self, node: &AnyNode) {
         let all = self.first_to_expire.borrow();
         all.iter().for_each(|(key, info)| node.report_certificate(key, info));
@@ -190,13 +196,17 @@ impl Credentials {
         reloaded
     }
 
+    /// Reads the TLS files again, and uses them for new connections. Does nothing without TLS.
     fn reload_tls(&self, http: &HttpConfig, network: &NetworkConfig) -> Result<(), ServerError> {
         if http.tls != HttpTls::On {
             return Ok(());
         }
+        // The etcd port may also trust client certificates of other (foreign) authorities.
         let load =
             |file| ForeignAuthorities::load(file, self.etcd.principals().unwrap_or_default());
         let foreign = if_set(&self.etcd.client_authority_file).map(load).transpose()?.map(Arc::new);
+        // Get the node's TLS identity. A node that issues its own certificate has no files, and
+        // uses a provisional identity until it has started.
         let node = match (&self.provisional, self.of_node()) {
             (Some(_), Some(node)) => (*node).clone(),
             (Some(provisional), None) => provisional.clone(),
@@ -206,10 +216,12 @@ impl Credentials {
             }
         };
         let node = self.with_revocations(&node).into_owned();
+        // Present the etcd port's own certificate, or else that of `[http]`, or else the node's.
         let own = if_set(&self.etcd.certificate_file).zip(if_set(&self.etcd.key_file));
         let files = own.or_else(|| if_set(&http.certificate_file).zip(if_set(&http.key_file)));
         let mut tls = node.https_config_with(files, foreign.clone(), self.etcd.tls_1_2)?;
         self.foreign.send_replace(foreign);
+        // For expiry warnings, record each file's setting and the certificate that expires first.
         let key = if own.is_some() { "etcd.certificate_file" } else { "http.certificate_file" };
         let authority = ("etcd.client_authority_file", if_set(&self.etcd.client_authority_file));
         let loaded = [(key, files.map(|(certificate, _)| certificate)), authority].into_iter();

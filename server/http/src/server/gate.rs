@@ -170,16 +170,21 @@ impl Gate {
         Ok((router, token, account))
     }
 
+    /// Returns the principal of a request (its sender's name in the access rules), and its token if
+    /// it has used one. `handshake` is what the connection has shown about the client.
+    ///
     /// A token takes precedence over a certificate, because a proxy may send many users' requests.
     fn authenticate(
         &self,
         headers: &HeaderMap,
         handshake: &Handshake,
     ) -> Result<(Principal, Option<ValidToken>), AuthenticationError> {
+        // A development server does not authenticate.
         if !self.credentials.are_required() {
             return Ok((Principal::Developer, None));
         }
-        // The header `Authorization` may hold the application's own credentials.
+        // The routes are mounted in an application's server, which has authenticated the user.
+        // Ignore the header `Authorization`: it may hold the application's own credentials.
         if let Handshake::Mounted(Some(principal)) = handshake {
             return check_vouched(principal).map(|()| (principal.clone(), None));
         }
@@ -192,7 +197,8 @@ impl Gate {
             Handshake::Certified { subject: Some(Subject::Client { name, .. }), .. } => {
                 Ok((Principal::Certificate(name.as_str().into()), None))
             }
-            // A Byzantine validator must not be able to write through an honest one.
+            // Refuse the certificate of a node: a malicious validator could otherwise use it to
+            // write through an honest one.
             Handshake::Certified { .. } => Err(AuthenticationError::NodeCertificate),
             Handshake::Mounted(_) => Err(AuthenticationError::NoToken),
             _ => Err(AuthenticationError::NoCredentials),
@@ -200,7 +206,7 @@ impl Gate {
     }
 }
 
-/// Why a request has no principal.
+/// Why the server cannot name the sender of a request (its principal).
 #[derive(Debug, thiserror::Error)]
 enum AuthenticationError {
     #[error("send `Authorization: Bearer TOKEN`, or a client's TLS certificate")]
@@ -211,15 +217,21 @@ enum AuthenticationError {
     NoToken,
     #[error("unknown token; check http.tokens_file")]
     UnknownToken,
+    /// The certificate is trusted, but does not name a client.
     #[error("the TLS certificate is that of a node; use that of a client")]
     NodeCertificate,
+    /// The application that mounts the routes has given a user the administrator's name.
     #[error("the name {ROOT} is reserved")]
     ReservedName,
+    /// The application has given a user a name that access rules do not allow.
     #[error("invalid principal: {0}")]
     InvalidName(auth::InvalidName),
 }
 
-/// Checks a principal that an application has named. Its users may have chosen their names.
+/// Checks the name of a user that the embedding application has authenticated.
+///
+/// Users may have chosen their own names, so refuse `ROOT`, which would give them the
+/// administrator's rights. Only `Principal::Developer` may have that name.
 fn check_vouched(principal: &Principal) -> Result<(), AuthenticationError> {
     if *principal != Principal::Developer && principal.name() == ROOT {
         return Err(AuthenticationError::ReservedName);

@@ -20,19 +20,23 @@ const QUORUM_TIMEOUT: Duration = Duration::from_millis(800);
 
 const FAULTED: &str = "stopped by a fault; the log of the node names the cause";
 
-/// Why a probe fails.
+/// Why a liveness or readiness probe fails. The message is the body of the response.
 #[derive(Debug, thiserror::Error)]
 enum Unavailable {
+    /// A fatal error has stopped the node.
     #[error("{FAULTED}")]
     Faulted,
+    /// A fatal error has stopped one consensus group on this node.
     #[error("g{group} is {FAULTED}")]
     GroupFaulted { group: usize },
-    /// Never holds [`Health::Faulted`], because a public probe must not reveal a fault's cause.
+    /// The node is not ready, as its health describes. Never holds [`Health::Faulted`], because a
+    /// public probe must not reveal a fault's cause.
     #[error("{0}")]
     Health(Health),
     #[error("waiting: no quorum confirmed a read on this node within {QUORUM_TIMEOUT:?}")]
     NoQuorum,
-    /// Never holds [`ReadError::Faulted`], because a public probe must not reveal a fault's cause.
+    /// The probe's test read has failed. Never holds [`ReadError::Faulted`], because a public probe
+    /// must not reveal a fault's cause.
     #[error(transparent)]
     Read(ReadError),
 }

@@ -159,6 +159,7 @@ impl Listener {
     }
 }
 
+/// Binds a TCP socket, without listening yet. The address `[::]` covers both IPv6 and IPv4.
 fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     // `[::]` means all addresses, so fall back to `0.0.0.0` on a system without IPv6.

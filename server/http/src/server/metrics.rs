@@ -26,6 +26,7 @@ use crate::server::state::Monitor;
 use families::Scrape;
 use writer::Writer;
 
+/// The content type of the response to `GET /metrics`.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Returns all metrics of `node`, for a registry of [`prometheus_client`].
@@ -65,6 +66,8 @@ pub fn metrics_text<S: Debug + Send + Sync + 'static>(node: &Arc<Node<S>>) -> St
 }
 
 impl Collector for Served {
+    /// Writes the current metrics of the node itself, of the application's replicated types, and of
+    /// the services that have registered measurements with the node.
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let to = &mut Writer(encoder);
         Scrape { observed: Observation::of(self) }.write(to)?;
@@ -73,6 +76,7 @@ impl Collector for Served {
     }
 }
 
+/// Encodes the current metrics of `collectors` as OpenMetrics text.
 fn text(collectors: impl IntoIterator<Item = Box<dyn Collector>>) -> String {
     let (mut registry, mut text) = (Registry::default(), String::new());
     collectors.into_iter().for_each(|collector| registry.register_collector(collector));
@@ -80,6 +84,8 @@ fn text(collectors: impl IntoIterator<Item = Box<dyn Collector>>) -> String {
     text
 }
 
+/// Answers `GET /metrics` with the metrics of the node and of this server's connections. Fails
+/// unless the caller has the right to monitor.
 pub(crate) async fn scrape(monitor: Monitor) -> Result<impl IntoResponse, ApiError> {
     let server = monitor.permitted()?;
     let all: [Box<dyn Collector>; 2] =

@@ -53,8 +53,8 @@ const UNCLAIMED_REQUESTS_MAX: u32 = 256;
 /// The paths that reach the handler at every stage of the node.
 const PROBES: [&str; 5] = ["/health", "/healthz", "/livez", "/readyz", "/version"];
 
-/// Sets a request's timeout for waiting on a node that is not ready. Returns the timeout and the
-/// response to send after it, or `None` for the default behaviour.
+/// Decides from a request's headers how long it waits for a node that is not ready, as during its
+/// start. Returns the timeout and the response to send after it, or `None` to wait as usual.
 type Impatience = fn(&HeaderMap) -> Option<(Duration, Response)>;
 
 type Handler = Arc<dyn Fn(Request, Connection) -> BoxFuture<'static, Response> + Send + Sync>;
@@ -112,6 +112,11 @@ impl Port {
         Self::new(config, address, config.etcd.tls, client, config.etcd.clone())
     }
 
+    /// Loads the credentials, and binds `address`, without serving yet.
+    ///
+    /// The port takes its settings from `[http]`, except that `tls` replaces `http.tls`. It uses
+    /// the TLS identity of `client` if given, or else the node's. `etcd` has the further TLS
+    /// settings of the etcd port.
     fn new(
         config: &Config,
         address: SocketAddr,
@@ -138,17 +143,23 @@ impl Port {
     }
 
     /// Gives some requests a shorter timeout for waiting on a node that is not ready.
+    ///
+    /// For each request, `impatience` returns that timeout and the response to send after it, or
+    /// `None` to wait as usual. The etcd API uses this for calls that must fail without a leader.
     #[doc(hidden)]
     #[must_use]
     pub fn impatient(self, impatience: Impatience) -> Self {
         Self { impatience, ..self }
     }
 
-    /// Answers health probes on `http.listen` while a node with a secret still looks for its
-    /// cluster.
+    /// Answers health probes on `http.listen` while a new node still looks for the cluster whose
+    /// shared secret it has. `/healthz` succeeds, so that an orchestrator does not restart the
+    /// node; every other path answers 503.
     #[doc(hidden)]
     pub fn serve_probes(config: &Config) -> Result<Server, ServerError> {
         let address = config.http.address().ok_or(ServerError::NoAddress)?;
+        // The node has no id yet, so TLS uses a certificate without one. It never changes, so only
+        // the receiver of the channel is kept.
         let identities = Some(watch::channel(Arc::new(builtin::nameless_identity(config)?)).1);
         let answer = |request: Request, _| {
             let answer = match request.uri().path() {
@@ -186,13 +197,16 @@ impl Port {
         self.start(name, node, Arc::new(handler))
     }
 
-    /// Not generic, so that it is compiled once.
+    /// Starts accepting connections, and passes their requests to `handler`. `name` labels the port
+    /// in the metrics. This function is not generic, so that it is compiled only once.
     fn start(
         self,
         name: &'static str,
         node: Option<Arc<AnyNode>>,
         handler: Handler,
     ) -> Result<Server, ServerError> {
+        // The guard supplies the node's readiness, revocations and TLS identity. Without a node,
+        // use the one that was set on the port.
         let (guard, impatience) = (node.as_deref().map_or(self.guard, Guard::of), self.impatience);
         self.listener.start(name, node.as_ref(), guard, |acceptor, hosts| {
             if let Some(node) = &node {
@@ -201,6 +215,8 @@ impl Port {
             }
             let hosts = Arc::new(hosts);
             Arc::new(move |socket, accepted| {
+                // A connection is *claimed* once its client has authenticated. Until then, its
+                // requests are counted, to limit them.
                 let (hosts, is_claimed, requests) = (Arc::clone(&hosts), false.into(), 0.into());
                 let connection = Connection(Arc::new(Client {
                     accepted,
@@ -210,6 +226,7 @@ impl Port {
                     requests,
                 }));
                 let handler = Arc::clone(&handler);
+                // Speak HTTP on the socket, and combine small writes into few system calls.
                 Box::pin(Coalesced::drive(socket, |socket| speak(socket, connection, handler)))
             })
         })
@@ -298,19 +315,25 @@ async fn speak(
     connection.await.map_err(io::Error::other)
 }
 
+/// Returns whether `path` is a health or version probe, which is answered even if the node is not
+/// ready. This includes etcd's single checks, such as `/readyz/linearizable_read`.
 fn is_probe(path: &str) -> bool {
     let is_below = |probe| path.strip_prefix(probe).is_some_and(|it| it.starts_with('/'));
     PROBES.contains(&path) || ["/livez", "/readyz"].into_iter().any(is_below)
 }
 
-/// Any request may write, so it waits until the node has caught up.
+/// Passes a request to `handler` once the node is ready for it. Answers 503 if the node refuses it,
+/// or does not become ready in time.
 async fn when_admitted(
     request: Request<Incoming>,
     client: Connection,
     handler: Handler,
 ) -> Response {
     let Accepted { acceptor, handshake, .. } = &*client.0.accepted;
-    let admission = handshake.admit(&acceptor.life, &acceptor.credentials, true);
+    // The port does not know its protocol, so any request may write. Wait as for a write.
+    let is_write = true;
+    let admission = handshake.admit(&acceptor.life, &acceptor.credentials, is_write);
+    // Some requests have a shorter timeout, with a response of their own.
     let admitted = match (client.0.impatience)(request.headers()) {
         None => admission.await,
         Some((within, answer)) => match tokio::time::timeout(within, admission).await {

@@ -22,7 +22,7 @@ const TOKEN_BYTES_MIN: usize = 32;
 /// The most names that a message lists.
 const NAMES_MAX: usize = 100;
 
-/// Why a line of the file adds no token.
+/// Why a line of the tokens file is invalid. No message quotes the line, which may hold a secret.
 #[derive(Debug, thiserror::Error)]
 enum LineError {
     #[error("expected a name and a token, separated by a space")]
@@ -40,7 +40,7 @@ enum LineError {
     Duplicate,
 }
 
-/// The names and hashes of the valid tokens.
+/// The valid tokens, each as its name and the SHA-256 hash of the token.
 #[derive(Clone, Default)]
 pub(crate) struct Tokens(Vec<(Arc<str>, String)>);
 
@@ -54,6 +54,7 @@ impl Tokens {
         let had_tokens = !self.0.is_empty();
         let (listed, problem) = match read(path) {
             Ok((text, None)) => Self::parse(&text),
+            // Other users can access the file, so keep only the tokens that were already valid.
             Ok((text, Some(mode))) => {
                 let (mut listed, _) = Self::parse(&text);
                 listed.0.retain(|token| self.0.contains(token));
@@ -64,6 +65,7 @@ impl Tokens {
         };
         *self = listed;
         let Some(mut problem) = problem else { return Ok(()) };
+        // On a running server, say which tokens work until the operator fixes the file.
         if had_tokens {
             problem += &format!("; until then, {}", self.describe());
         }
@@ -85,13 +87,14 @@ impl Tokens {
     fn parse(mut text: &str) -> (Self, Option<String>) {
         let (mut tokens, mut first_problem) = (Self::default(), None);
         if text.len() as u64 > FILE_BYTES_MAX {
-            // The last line may be cut off.
+            // The file was read only up to the limit, so drop the last line, which may be cut off.
             text = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
             first_problem = Some(format!(
                 "the file exceeds the limit of {FILE_BYTES_MAX} bytes; delete unused tokens, or \
                  give clients certificates"
             ));
         }
+        // Some editors begin a file with a byte order mark.
         let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
         for (number, line) in lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#')) {
             if let Err(problem) = tokens.add(line) {
@@ -153,7 +156,8 @@ impl fmt::Debug for Tokens {
     }
 }
 
-/// Returns the text of the file, and its mode if that exposes it to other users.
+/// Returns the text of the file, and its mode if that exposes it to other users. Reads at most one
+/// byte beyond `FILE_BYTES_MAX`, by which the caller notices an oversized file.
 fn read(path: &Path) -> io::Result<(String, Option<u32>)> {
     let (file, mut bytes) = (File::open(path)?, Vec::new());
     let metadata = file.metadata()?;

@@ -1,4 +1,5 @@
-//! The key space as a shard extension.
+//! The etcd key space (keys, their history, and leases) as an *extension*: a service that adds
+//! operations and queries to the built-in store, and keeps its data in a namespace (a shard).
 
 use std::ops::RangeInclusive;
 
@@ -114,6 +115,10 @@ impl Extension for Etcd {
         Ok(())
     }
 
+    /// Answers a read-only query from `view`, the data of the namespace.
+    ///
+    /// `kind` selects the query, and `body` holds its encoded arguments. Writes the current
+    /// revision and the result to `answer`.
     fn query(
         &self,
         kind: u16,
@@ -121,11 +126,14 @@ impl Extension for Etcd {
         view: ShardView<'_>,
         answer: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
+        // The head holds the counters of the key space.
         let head = &Head::load(view);
         let Head { revision, compacted, history_bytes, .. } = *head;
+        // During an import from etcd, refuse all queries but the one that reads the imported keys.
         if kind != IMPORTED {
             import::check_open(view)?;
         }
+        // Reads the first page of a range, if its revision is neither compacted nor in the future.
         let page = |range: Range<'_>| {
             let at = range.revision.unwrap_or(revision);
             head.check_readable(at).map(|()| read::page(view, &range, at))
@@ -134,10 +142,13 @@ impl Extension for Etcd {
             IMPORTED => {
                 let key: &ByteString = decode_body(body)?;
                 let rest = Range::new(KeyRange { key, ..KeyRange::ALL });
+                // Read at the greatest possible revision, to get each key's newest version.
                 let page = read::scan(view, &rest, i64::MAX, PAGE_BYTES_MAX, &mut Meter::page());
                 write_body(answer, &(revision, page));
             }
             protocol::SUMMARY => {
+                // Compaction deletes old versions gradually, and `cursor` is the next that it
+                // visits. It has therefore finished all earlier revisions.
                 let (swept, bytes) = (head.cursor.revision - 1, view.state_bytes());
                 write_body(answer, &(revision, Summary { compacted, swept, bytes, history_bytes }));
             }

@@ -1,4 +1,8 @@
-//! Reads keys at a revision.
+//! Reads the keys of an etcd key space at a revision, one *page* at a time.
+//!
+//! The table `KEYS` has the newest version of each key, and `VERSIONS` has all versions in the
+//! order of their writes. A key is *live* unless it is deleted. A *meter* counts the rows that a
+//! read examines, and ends the page at a limit, so that no read blocks writers for long.
 
 use bytes::Bytes;
 use quorate_shard::limits::PAGE_BYTES_MAX;
@@ -8,8 +12,9 @@ use crate::etcd::meter::{Meter, PAGE_ROWS_MAX};
 use crate::etcd::protocol::{KeyRange, KeyValue, PAIR_BYTES, Page, Place, Range, SortBy};
 use crate::etcd::rows::{KEYS, Stored, VERSIONS, Version, encode_place};
 
-/// The most writes that `count` undoes to get from the present to an earlier revision. Reading this
-/// many in order takes about a millisecond.
+/// The most writes that `count` goes through to derive the number of keys at an earlier revision
+/// from the present number. Beyond this, it leaves the work to a scan. Reading this many writes in
+/// order takes about a millisecond.
 const LATER_VERSIONS_MAX: usize = 4 * PAGE_ROWS_MAX;
 
 /// Returns the newest version of a key, which may be a tombstone.
@@ -50,7 +55,8 @@ pub(crate) fn pair(view: ShardView<'_>, version: &Version) -> Option<KeyValue> {
     Stored::at(view, version.place).map(|stored| stored.pair())
 }
 
-/// Executes a range at a readable `revision`, until the meter is spent or it has taken `bytes_max`.
+/// Reads the keys of `range` at `revision`, which must not be compacted. The page ends early once
+/// `meter` is spent, or its pairs have reached `bytes_max`.
 pub(crate) fn scan(
     view: ShardView<'_>,
     range: &Range<'_>,
@@ -61,31 +67,36 @@ pub(crate) fn scan(
     scan_until(view, range, revision, (bytes_max, u64::MAX), meter)
 }
 
-/// Like [`scan`], but for a query: where possible, it counts the keys beyond the limit without
-/// visiting them.
+/// Reads one page of `range` for a query. Like [`scan`], but where possible, it counts the keys
+/// beyond the range's limit without visiting them.
 ///
-/// Every page reports how many keys the rest of the range has. Visiting them all for each page
-/// would make a paged read of a long list slow.
+/// etcd reports with every page how many keys the rest of the range has. Visiting them all for each
+/// page would make a paged read of a long list slow.
 pub(crate) fn page(view: ShardView<'_>, range: &Range<'_>, revision: i64) -> Page {
     let (meter, plain) = (&mut Meter::page(), Range::new(range.keys));
+    // The result is simply the first `limit` keys if the range has no filter on revisions, needs no
+    // sorting, and is more than a single key. The scan can then stop after these keys.
     let takes_first_keys = (range.created, range.modified) == (plain.created, plain.modified)
         && (range.is_in_key_order() || range.limit == 0)
         && !range.keys.end.is_empty();
     let matched_max = if takes_first_keys { range.limit } else { u64::MAX };
     let mut page = scan_until(view, range, revision, (PAGE_BYTES_MAX, matched_max), meter);
+    // If the scan has stopped for that reason, only count the remaining keys. If the fast count
+    // declines, scan them with a limit of 0, which returns no pairs.
     if let Some(key) = page.next.take_if(|_| page.matched == matched_max) {
         let keys = KeyRange { key: &key, ..range.keys };
         let rest = count(view, keys, revision).unwrap_or_else(|| {
             scan(view, &Range { keys, limit: 0, ..*range }, revision, PAGE_BYTES_MAX, meter)
         });
         page.count += rest.count;
+        // Without a filter, every counted key matches.
         (page.matched, page.next) = (page.count, rest.next);
     }
     page
 }
 
-/// Updates a CRC-32 with `pairs`. Operators compare the result between nodes, so the hashed bytes
-/// must not change.
+/// Updates a CRC-32 with `pairs`, for etcd's `HashKV`. Operators compare the result between nodes,
+/// which may run different builds, so the hashed bytes must not change.
 pub(crate) fn continue_crc(crc: u32, pairs: &[KeyValue]) -> u32 {
     // Hashing one long buffer is several times faster than hashing many short pieces.
     let mut bytes = Vec::with_capacity(pairs.iter().map(KeyValue::bytes).sum());
@@ -107,12 +118,15 @@ pub(crate) fn continue_crc(crc: u32, pairs: &[KeyValue]) -> u32 {
 /// `revision`. Returns `None` if there are so many later writes that a scan is faster.
 fn count(view: ShardView<'_>, keys: KeyRange<'_>, revision: i64) -> Option<Page> {
     let is_live = |row: RowView<'_>| Version::decode(row.bytes()).is_live();
+    // Count one page of the keys that are live now. `next` is the first key beyond that page.
     let Count { rows, next, .. } = view.count(KEYS, keys.bounds(), is_live, PAGE_ROWS_MAX);
     let was_counted = |key| keys.contains(key) && next.is_none_or(|next| key < next);
+    // Go through the writes after `revision`, but through no more than a scan would visit keys.
     let mut later = Stored::from(view, Place::first(revision + 1));
     let mut count = rows as i64;
     for stored in later.by_ref().take(rows.min(LATER_VERSIONS_MAX)) {
-        // Version 0 is a delete, and version 1 is a creation.
+        // A key's version number is 0 for a delete, so the key existed before, and 1 for a
+        // creation, so it did not.
         match stored.version.count {
             0 if was_counted(stored.key()) => count += 1,
             1 if was_counted(stored.key()) => count -= 1,
@@ -120,6 +134,7 @@ fn count(view: ShardView<'_>, keys: KeyRange<'_>, revision: i64) -> Option<Page>
         }
     }
     let next = next.map(Bytes::copy_from_slice);
+    // The count is right only if no later write is left over.
     let count = u64::try_from(count).ok().filter(|_| later.next().is_none())?;
     Some(Page { count, next, ..Page::default() })
 }
@@ -134,8 +149,11 @@ fn scan_until(
 ) -> Page {
     let is_within = |(least, greatest), number| least <= number && number <= greatest;
     let sorts_values = range.sort_by == SortBy::Value;
+    // The most pairs to collect. In any order but that of the keys, the first `limit` pairs are
+    // known only after sorting, so collect all.
     let taken_max =
         if range.is_in_key_order() || range.limit == 0 { range.limit } else { u64::MAX };
+    // `places` lists the rows of `VERSIONS` whose values are needed, to fetch them together.
     let (mut page, mut places, mut bytes) = (Page::default(), Vec::new(), 0);
     for (key, newest) in newest_of(view, range.keys) {
         if meter.is_spent() || bytes >= bytes_max || page.matched == matched_max {
@@ -151,6 +169,7 @@ fn scan_until(
             continue;
         }
         page.matched += 1;
+        // Beyond the limit, keys are only counted.
         if page.matched > taken_max {
             continue;
         }
@@ -164,10 +183,11 @@ fn scan_until(
         bytes += taken_bytes;
         meter.count_bytes(if sorts_values { taken_bytes } else { key.len() });
     }
-    // `flatten` skips a missing row, which only a corrupt checkpoint can cause.
+    // Fetch the values. `flatten` skips a missing row, which only a corrupt checkpoint can cause.
     page.pairs.reserve(places.len());
     page.pairs
         .extend(view.get_many(VERSIONS, &places).flatten().map(|row| Stored::new(row).pair()));
+    // Sort the pairs, and apply the limit.
     range.arrange(&mut page.pairs);
     page
 }

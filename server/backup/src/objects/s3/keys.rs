@@ -58,7 +58,8 @@ impl KeySource {
         Ok(Keys::find(variable)?.map(Self::Environment).or(file))
     }
 
-    /// Returns the current keys. This blocks.
+    /// Returns the current credentials. A credentials file is read again at each call, so that
+    /// renewed keys take effect. This blocks on I/O.
     pub(super) fn read(&self) -> Result<Keys, SettingsError> {
         let (path, profile) = match self {
             Self::Environment(keys) => return Ok(keys.clone()),

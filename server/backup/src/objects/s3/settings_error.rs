@@ -24,6 +24,7 @@ pub(crate) enum SettingsError {
          AWS_SHARED_CREDENTIALS_FILE"
     )]
     NoKeys { path: String },
+    /// The credentials go into HTTP headers, which allow only printable characters.
     #[error(
         "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN contains an invalid character, such as a line break"
     )]
@@ -34,7 +35,8 @@ pub(crate) enum SettingsError {
         "{path:?} has no aws_access_key_id and aws_secret_access_key for the profile {profile:?}"
     )]
     NoProfile { path: String, profile: String },
-    /// `summary` is the message of the S3 library, without the keys.
+    /// The S3 library cannot build its client, usually because it finds no CA certificates.
+    /// `summary` is its message, with the credentials removed.
     #[error(
         "the S3 client cannot start: {summary}; install the system's CA certificates, or set \
          SSL_CERT_FILE"

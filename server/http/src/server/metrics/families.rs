@@ -146,6 +146,12 @@ impl Scrape {
         to.gauges("quorate_group_peer_lag_batches", "Batches that a peer has not stored.", lags)
     }
 
+    /// Writes the metrics of the load: applied and rejected writes, pending work, and open
+    /// sessions.
+    ///
+    /// A frame is one write, and a batch is one log entry. A round is one pass of the node's event
+    /// loop. `measured` and `statuses` give one series for each group, from its metrics or its
+    /// status; `single` gives one series for the whole node.
     fn traffic(&self, to: &mut Writer<'_>) -> fmt::Result {
         let metrics = &self.observed.metrics;
         to.counters(

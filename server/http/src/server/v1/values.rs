@@ -307,8 +307,8 @@ fn from_json(codec: Codec, body: &[u8], noun: &str) -> Result<Request, ApiError>
     Ok(Request::encoded(codec, encoded)?)
 }
 
-/// Why an encoded value from a node cannot be converted to JSON. The caller starts the message with
-/// the name of what failed.
+/// Why an encoded value from a node cannot be converted to JSON. Each message lacks its subject,
+/// which the caller puts in front, as in "the reply cannot be decoded".
 #[derive(Debug, thiserror::Error)]
 enum ToJsonError {
     #[error("cannot be decoded: {0}")]
