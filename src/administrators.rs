@@ -1,4 +1,7 @@
 //! Decides which clients have rights while the cluster has no access rule.
+//!
+//! The *administrators* are the clients named in the setting `cluster.admin`, or in the secret that
+//! the nodes share. A *principal* is the name by which the access rules know a client.
 
 #![cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
 
@@ -19,6 +22,7 @@ pub(crate) struct Administrators {
     pub(crate) must_store: bool,
     /// Whether neither the setting nor the secret has a value. An explicit `*` counts as set.
     is_unset: bool,
+    /// Whether the node has begun to serve clients other than the embedding program.
     has_clients: AtomicBool,
 }
 
@@ -27,6 +31,7 @@ impl Administrators {
     pub(crate) const FORM: &str = "must be `*`, or names with commas between them; a name has at most 64 letters, digits and \
          . _ - @";
 
+    /// Returns whether `setting` is a valid value of `cluster.admin`. An empty text means unset.
     pub(crate) fn are_valid(setting: &str) -> bool {
         setting.is_empty() || DefaultRules::new(names(setting), false).is_ok()
     }
@@ -38,6 +43,7 @@ impl Administrators {
     /// `None` if the node has no secret. `can_grant` is whether the node can change the policy.
     pub(crate) fn new(setting: &str, of_secret: Option<&str>, can_grant: bool) -> Self {
         let chosen = if setting.is_empty() { of_secret.unwrap_or_default() } else { setting };
+        // With no names, or with `*`, every client has all rights, so no rules are needed.
         if chosen.is_empty() || names(chosen).any(|name| name == EVERYONE) {
             return Self { is_unset: chosen.is_empty(), ..Self::default() };
         }
@@ -45,6 +51,7 @@ impl Administrators {
         // If the secret names no administrator, a node that joins with only the secret would give
         // every client all rights. Storing the rules in the cluster prevents that.
         let must_store = can_grant && of_secret == Some("");
+        // Rules that are not stored also let every client read the status of the nodes.
         let rules = if must_store { rules } else { rules.with_monitoring() };
         Self { rules: Some(rules), must_store, ..Self::default() }
     }
@@ -52,6 +59,7 @@ impl Administrators {
     /// Records that the node serves the client `principal`. `None` means that it has begun to serve
     /// all clients of the cluster.
     pub(crate) fn note_client(&self, principal: Option<&str>) {
+        // `ROOT` is the program that embeds the node, which does not count as a client.
         if principal != Some(ROOT) {
             self.has_clients.store(true, Ordering::Relaxed);
         }
@@ -71,6 +79,7 @@ impl Administrators {
     }
 }
 
+/// Splits a value of `cluster.admin` into its names.
 fn names(setting: &str) -> impl Iterator<Item = &str> {
     setting.split(',').map(str::trim)
 }

@@ -1,4 +1,8 @@
 //! Opens a node: its transport first, then its driver.
+//!
+//! The *driver* is the consensus protocol, and a *backend* is a running driver with its state
+//! machine. `Shards` is the built-in store, which also holds the access rules. *Forming* is how
+//! nodes that share a secret find each other and create or join their cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -255,14 +259,18 @@ impl NodeBuilder {
         self.open_machine(machine.into()).await
     }
 
+    /// Opens a node around a custom state machine, without the key, lock and event services.
     async fn open_machine(self, mut machine: Box<dyn StateMachine>) -> Result<Node<()>, NodeError> {
         dropped_nodes::await_release(&self.config).await;
+        // `readers` is set if the machine wraps a database of the application, with its own files.
         let readers = machine.own_disk().and_then(|database| database.readers());
+        // Any pair in a checkpoint of the new machine is state outside of that database.
         if readers.is_some() && machine.begin_checkpoint().next().is_some() {
             let problem = "the wrapper of a database has state of its own, which each restart \
                            would lose; keep that state in the database";
             return Err(OpenError::Config { problem: problem.into() }.into());
         }
+        // Find the built-in store that holds the machine's access rules, if it has one.
         let guards = readers
             .as_ref()
             .map_or_else(|| machine.access_rules(), |it| it.guards())
@@ -272,13 +280,17 @@ impl NodeBuilder {
         let waits = !self.config.node.open_within.is_zero();
         let opened = self.open_backend(machine, guards.as_ref(), Arc::default()).await?;
         let node = Node::without_services(opened, readers, guards, staleness)?;
+        // A single node activates new versions of its replicated types before the first call.
         if waits {
             node.upgrade_types_if_alone().await;
         }
         Ok(node)
     }
 
-    /// `shards` is the state of `machine` or the guards of its database.
+    /// Checks the configuration, opens the transport, and starts the driver on `machine`.
+    ///
+    /// `shards` is the built-in store that `machine` is or contains, if any. Background tasks
+    /// record their failures in `reports`.
     async fn open_backend(
         self,
         machine: Box<dyn StateMachine>,
@@ -317,6 +329,7 @@ struct Connected {
     /// `None` unless the node has opened the transport from TLS files.
     #[cfg(feature = "quic")]
     renewals: Option<Renewals>,
+    /// The state of finding or creating the cluster. `None` unless the node has a secret.
     #[cfg(all(feature = "raft", feature = "quic"))]
     forming: Option<crate::forming::Forming>,
 }
@@ -331,6 +344,7 @@ struct Parts<'a> {
     /// The built-in store inside `machine`, if any. For a database, it holds the access rules and
     /// type versions.
     shards: Option<&'a Shards>,
+    /// Where background tasks record their failures, for the node's status.
     reports: Arc<Reports>,
 }
 
@@ -342,6 +356,7 @@ async fn connect(
 ) -> Result<Connected, NodeError> {
     #[cfg(feature = "quic")]
     if transport.is_none() {
+        // Each TCP connection takes a file descriptor, so fit the limits to those available.
         crate::open_files::tcp::lower_limits(config)?;
     }
     // A node with corrupt data opens and closes a transport to wait for its peers. Skip that if the
@@ -350,6 +365,7 @@ async fn connect(
     if transport.is_none() {
         Box::pin(crate::rejoin::set_aside_if_damaged(config, transports)).await?;
     }
+    // A node with a secret opens its transport itself, and issues its own TLS certificate.
     #[cfg(all(feature = "raft", feature = "quic"))]
     let (forming, transport) = match (config.cluster.has_secret(), transport) {
         (false, transport) => (None, transport),
@@ -363,6 +379,7 @@ async fn connect(
             return Err(config.problem_with("cluster.secret_file", problem).into());
         }
     };
+    // If the transport is yet to be opened from TLS files, watch those files for renewals.
     #[cfg(feature = "quic")]
     let renewals = transport.is_none().then(|| crate::network::renewals(config)).transpose()?;
     let transport = match transport {
@@ -387,16 +404,19 @@ async fn start(
 ) -> Result<Opened, NodeError> {
     let Parts { drivers, registry, clock, machine, shards, reports } = parts;
     let transport = connected.transport;
+    // The stage is the node's phase, such as catching up or removed. It survives restarts.
     #[cfg(feature = "quic")]
     let stage = crate::stage_task::Stored::read(config)?;
     if let Some(transport) = &transport {
         reconcile_cluster(config, transport)?;
     }
+    // Load the revoked TLS keys before the driver begins to accept connections.
     let revocations = Revocations::load(config, transport.as_ref(), shards)?;
     // The registry copies `node.cluster`, which the previous step may have set.
     let registry = registry.unwrap_or_else(|| drivers.registry(config));
     let env = environment(config, &clock, transport.as_ref(), shards)?;
     let backend = open_driver(config, &registry, env, machine).await?;
+    // Unless members may be Byzantine, believe a peer that reports a second process of this node.
     let members_may_lie = backend.status().members_may_lie();
     #[cfg(feature = "quic")]
     if let Some(network) = transport.as_ref().and_then(crate::network::transport)
@@ -404,6 +424,7 @@ async fn start(
     {
         network.trust_peers();
     }
+    // Choose the clients that have all rights until the cluster has access rules.
     #[cfg(all(feature = "raft", feature = "quic"))]
     let of_secret = connected.forming.as_ref().map(crate::forming::Forming::admin);
     #[cfg(not(all(feature = "raft", feature = "quic")))]
@@ -419,20 +440,24 @@ async fn start(
     if transport.is_some() {
         tasks.spawn(revocations.keep_stored(config, Arc::clone(&reports)));
     }
+    // Apply revocations and renewed TLS files to the transport while the node runs.
     #[cfg(feature = "quic")]
     if let Some(network) = transport.as_ref().and_then(crate::network::transport) {
         tasks.spawn(Arc::clone(&revocations).follow(network.identities()));
         tasks.spawn(follow_renewals(connected.renewals.unwrap_or_default(), &network, &reports));
     }
+    // Start the task that tracks the node's stage, which decides which requests it serves.
     #[cfg(feature = "quic")]
     let life = {
         let shards = shards.map(|shards| (shards, administrators.must_store));
         StageTask::start(config, stage, &backend, transport.as_ref(), shards, &reports, &tasks)
     };
+    // With a secret, start the tasks that maintain the membership and renew the TLS certificate.
     #[cfg(all(feature = "raft", feature = "quic"))]
     let renewer = connected
         .forming
         .map(|forming| forming.start(config, &backend, Arc::clone(&life), &reports, &tasks));
+    // Wait for the driver to be ready, and then give the node time to reach the serving stage.
     let backend = ready_or_close(backend, &*clock, config.node.open_within).await?;
     #[cfg(feature = "quic")]
     life.settle(config.node.open_within).await;
@@ -454,7 +479,8 @@ async fn start(
     })
 }
 
-/// Returns what the driver needs from its node.
+/// Returns what the driver needs from its node: id, data directory, clock, random seed, first
+/// members and transport. `shards` is the built-in store, which holds the access policy.
 #[cfg_attr(
     not(feature = "quic"),
     allow(unused_variables, reason = "only a network has clients that wait for a policy")
@@ -465,6 +491,7 @@ fn environment(
     transport: Option<&Arc<dyn Transport>>,
     shards: Option<&Shards>,
 ) -> Result<Env, NodeError> {
+    // A session id serves only as a source of random bytes here.
     let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
     let seed = u64::from_le_bytes(seed[..8].try_into().expect("the slice has 8 bytes"));
     let mut env =
@@ -483,6 +510,8 @@ fn environment(
 }
 
 /// Opens the configured driver. An error in its settings includes their location in the file.
+///
+/// Changes `config` to memory durability if the driver leaves no data directory on the real disk.
 async fn open_driver(
     config: &mut Config,
     registry: &Registry,
@@ -490,6 +519,7 @@ async fn open_driver(
     machine: Box<dyn StateMachine>,
 ) -> Result<Arc<dyn Backend>, NodeError> {
     let kind = &config.driver.kind;
+    // The driver parses its own table, such as `[driver.raft]`.
     let (table, location) = config.erased_table("driver", kind);
     let opened = registry.open(kind, table, env, machine).await;
     let backend = opened.map_err(|error| match (error, location) {
@@ -514,6 +544,7 @@ fn follow_renewals(
     network: &Arc<crate::network::Network>,
     reports: &Arc<Reports>,
 ) -> impl Future<Output = ()> + use<> {
+    // A weak reference, so that the task does not keep the transport of a dropped node open.
     let network = Arc::downgrade(network);
     let report = reports.of(crate::problem_kind::ProblemKind::CertificateReloadFailed);
     let reload = move || {

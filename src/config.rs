@@ -129,7 +129,8 @@ pub struct Config {
     origins: BTreeMap<String, Origin>,
 }
 
-/// The serde form of the sections, without the tables of drivers and transports.
+/// Mirrors the fields of `Config` for serde's `remote` derive, so that `Config` itself can have
+/// hand-written impls. It covers the common sections, but not the tables of drivers and transports.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Config", default = "Config::default", deny_unknown_fields)]
 struct Sections {
@@ -219,7 +220,10 @@ impl Config {
         Ok(())
     }
 
-    /// Sets what a secret implies: the default driver and transport, and the id that is stored.
+    /// Adjusts the settings of a node that has the cluster's shared secret.
+    ///
+    /// Its driver defaults to `raft` and its transport to `quic`. Such a node gets its id when it
+    /// joins, so the id in an existing data directory overrides `node.id`.
     pub(crate) fn follow_secret(&mut self) {
         if !self.cluster.has_secret() {
             return;
@@ -230,14 +234,15 @@ impl Config {
         if self.transport.kind == "none" && self.origin("transport.kind") == Origin::Default {
             self.transport.kind = "quic".into();
         }
-        // Opening the directory reports why it is unreadable.
+        // Ignore an unreadable directory here: opening the node reports that error.
         #[cfg(feature = "hosted")]
         if let Ok(Some(stored)) = quorate_host::data_dir_info(&self.node.data_dir) {
             self.node.id = stored.node.number();
         }
     }
 
-    /// Resolves the paths that are set against `directory`, except the data directory.
+    /// Makes the configured paths relative to `directory`, and leaves empty ones unset. The callers
+    /// resolve `node.data_dir` themselves, because its default must stay as it is.
     fn resolve(&mut self, directory: &Path) {
         self.http.resolve(directory);
         self.etcd.resolve(directory);

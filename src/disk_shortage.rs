@@ -1,4 +1,8 @@
 //! Describes a shortage of disk space: how much is missing, and who holds the rest.
+//!
+//! A node keeps free space in reserve for its next checkpoints, and refuses ordinary writes while
+//! it lacks that space. The *holder* of the log is what keeps it from being trimmed, such as a slow
+//! peer.
 
 use quorate_replicator::{Health, LogHolder, Metrics, NodeId, Remedy, SpaceMetrics, Status};
 
@@ -7,6 +11,7 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// Returns the message of the problem `disk_space_low`, if the node has it.
 pub(crate) fn describe(status: &Status, metrics: &Metrics) -> Option<String> {
+    // Corrupt data that the node has moved aside takes the space that it needs.
     if metrics.damage.remedy == Some(Remedy::RemoveSetAside) {
         return Some(
             "the node needs the space that the directories `damaged-N` take on its disk".into(),
@@ -15,6 +20,7 @@ pub(crate) fn describe(status: &Status, metrics: &Metrics) -> Option<String> {
     let SpaceMetrics { checkpoint_bytes, reserved_bytes, missing_bytes, log_holder, .. } =
         metrics.space;
     let holder = log_holder.map(|holder| name(holder, status));
+    // This node has its reserve. Report other full voters, a recent shortage, or low space.
     if missing_bytes == 0 {
         if let Some(voter) = metrics.full_voter {
             return Some(format!(

@@ -1,5 +1,9 @@
 //! Runs the rules of [`quorate_driver_raft::forming`] on a node that has the cluster's secret.
 //!
+//! The *secret* is a key that all nodes share. The *founders* are the nodes that create the
+//! cluster, and a *founding* is one such creation, with a random id. Other nodes *enrol*: they get
+//! an id from the cluster.
+//!
 //! ```text
 //!   empty directory --enrol--> id --+--> transport --> driver --+--> Tender: introductions
 //!   directory with data ------------'                           '--> Renewer: TLS certificate
@@ -57,6 +61,7 @@ impl Forming {
     /// empty data directory, it first waits for the founders or for a member.
     pub(crate) async fn open(config: &mut Config) -> Result<Self, NodeError> {
         let mut settings = Settings::of(config)?;
+        // Choosing between IPv4 and IPv6 needs DNS lookups. Log if they are slow, and keep waiting.
         if tokio::time::timeout(SILENT_LOOKUP_MAX, settings.fit_listen_address()).await.is_err() {
             tracing::warn!("waits for the name server to resolve {:?}", settings.seeds());
             settings.fit_listen_address().await;
@@ -66,6 +71,7 @@ impl Forming {
             Durability::Memory => None,
         };
         let numbers = |ids: Vec<NodeId>| ids.into_iter().map(NodeId::number).collect();
+        // Find the addresses of the peers. A node without data enrols, which also gives it its id.
         let book = if info.is_none() && config.node.create_if_missing {
             let enrolment = enrol::enrol(config, &mut settings).await?;
             (settings.own.founding, settings.own.is_new) = (enrolment.founding, true);
@@ -76,6 +82,8 @@ impl Forming {
             if config.node.founders.is_empty() {
                 config.node.founders = numbers(founder_ids(settings.secret.founders().len()));
             }
+            // Prefer stored addresses to configured ones. Without either, use those of the
+            // founders.
             let mut book;
             (settings.own.founding, book) = stored(config)?;
             settings.network.peers.iter().for_each(|(node, at)| book.assume(*node, at));
@@ -87,6 +95,7 @@ impl Forming {
         config.node.cluster = settings.secret.cluster().to_string();
         let peers = book.iter().map(|(node, address)| (node, address.to_owned())).collect();
         let (transport, network) = settings.bind(NodeId::new(config.node.id), peers)?;
+        // Refuse to start if another process runs as this member: both would vote under one id.
         if let Some(address) = book.get(network.node())
             && runs_at(address, &network, &settings).await
         {
@@ -110,7 +119,9 @@ impl Forming {
         self.settings.secret.admin()
     }
 
-    /// Returns the transport for a node that starts no driver, and reports the reason to its peers.
+    /// Returns the transport for a node that starts no driver because its data is corrupt. The
+    /// transport refuses each introduction, the greeting between nodes with the secret, with that
+    /// reason.
     pub(crate) fn into_damaged(self) -> Arc<dyn Transport> {
         #[derive(Debug)]
         struct Damaged;

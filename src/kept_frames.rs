@@ -1,5 +1,7 @@
 //! The status problems of a `Stateless` node, which keeps all frames for its subscribers until the
 //! program releases them.
+//!
+//! A *frame* is one replicated write. To *release* frames is to let the nodes delete them.
 
 use quorate_replicator::limits::KEPT_IN_MEMORY_BYTES_MAX;
 use quorate_replicator::{Durability, Metrics, Status};
@@ -10,20 +12,24 @@ const FORGOTTEN_BYTES: u64 = 1 << 30;
 /// Below this size, kept frames are not reported as the cause of a full disk.
 const NEGLIGIBLE_BYTES: u64 = 1 << 20;
 
-/// Returns the message of the problem `frames_unreleased`, if the node has it.
+/// Returns the message of the problem `frames_unreleased`, if the kept frames are near the memory
+/// limit, add to a shortage of disk space, or are so large that they seem forgotten.
 pub(crate) fn unreleased(status: &Status, metrics: &Metrics) -> Option<String> {
     let sizes = || metrics.groups.iter().map(|group| group.kept_bytes);
     let (all, largest) = (sizes().sum::<u64>(), sizes().max()?);
+    // In memory, each consensus group has a hard limit. Warn at 80% of it.
     if status.durability == Durability::Memory && largest >= KEPT_IN_MEMORY_BYTES_MAX / 5 * 4 {
         let (mib, limit) = (largest >> 20, KEPT_IN_MEMORY_BYTES_MAX >> 20);
         return Some(format!("a group keeps {mib} MiB of frames in memory, and may keep {limit}"));
     }
+    // Writes are refused if this node, or too many voters, lack disk space.
     let is_full = metrics.space.missing_bytes > 0 || metrics.full_voter.is_some();
     let threshold = if is_full { NEGLIGIBLE_BYTES } else { FORGOTTEN_BYTES };
     (all >= threshold).then(|| format!("{} MiB of frames are not released", all >> 20))
 }
 
-/// Returns the message of the problem `frames_not_kept`, if the node has it.
+/// Returns the message of the problem `frames_not_kept`, if a group should keep frames but its
+/// agreed protocol version is too old for that. A slow subscriber can then miss frames.
 pub(crate) fn not_kept(metrics: &Metrics) -> Option<String> {
     let message = "the cluster keeps frames only in its log, until it has protocol version 7";
     metrics.groups.iter().any(|group| group.drops_frames).then(|| message.into())

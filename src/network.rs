@@ -24,6 +24,7 @@ pub(crate) type Network = NetworkTransport<dyn Protocol>;
 /// Why the settings or TLS files of a network transport do not fit the node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingsError {
+    /// The transport itself has refused its settings or TLS files.
     #[error(transparent)]
     Network(#[from] NetworkError),
     #[error(
@@ -31,6 +32,7 @@ pub(crate) enum SettingsError {
          the certificate that was created with this configuration"
     )]
     OtherCluster { certified: ClusterId, configured: ClusterId },
+    /// The members `nodes` have no address. `table` is the name of the transport, `quic` or `tcp`.
     #[error(
         "no address for {}; add it to [transport.{table}.peers], as in `2 = \"host:7410\"`",
         .nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
@@ -61,6 +63,7 @@ impl<P: Named> TransportKind for Over<P> {
         resolve(config, directory);
     }
 
+    /// Checks that each other member has an address, and opens the transport as `node`.
     async fn open(
         &self,
         mut config: NetworkConfig,
@@ -75,7 +78,8 @@ impl<P: Named> TransportKind for Over<P> {
     }
 }
 
-/// Changes a `listen` address of `0.0.0.0` to `[::]` if reaching any of `others` may need IPv6.
+/// Changes a `listen` address of `0.0.0.0` to `[::]` if reaching any of the addresses `others` may
+/// need IPv6. A node dials only addresses of the IP versions that it listens on.
 pub(crate) async fn fit_listen_address(listen: &mut SocketAddr, others: &BTreeSet<String>) {
     if listen.ip() == Ipv4Addr::UNSPECIFIED && quorate_transport_quic::need_ipv6(others).await {
         listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
@@ -100,8 +104,10 @@ pub(crate) fn settings(config: &Config) -> Result<NetworkConfig, ConfigError> {
     table(config, if config.transport_table() == "tcp" { "tcp" } else { "quic" })
 }
 
-/// Returns the `Founder` that checks a Raft node's permit to create its cluster. The permit is a
-/// file next to the node's TLS key.
+/// Returns the `Founder` that checks a Raft node's permit to create its cluster.
+///
+/// The permit is a file with a deadline, next to the node's TLS key. It keeps nodes that have lost
+/// their data from creating a second, empty cluster.
 ///
 /// Returns `None` if the node needs no such file. A cluster's secret has its own deadline, and a
 /// validator keeps its permit next to its signing key.

@@ -106,6 +106,7 @@ pub(crate) struct Opened {
 }
 
 impl<S> Node<S> {
+    /// Wraps the parts that all nodes have, and the `state` that depends on the state machine.
     fn new(shared: Shared, state: S) -> Self {
         let shared = Arc::new(shared);
         Self { replicator: Arc::clone(&shared) as _, shared, state }
@@ -113,7 +114,11 @@ impl<S> Node<S> {
 }
 
 impl Node<()> {
-    /// `readers` are those of the state machine's databases, and `guards` has its access rules.
+    /// Creates the node of a custom state machine, which has no key, lock or event service.
+    ///
+    /// `readers` run queries on the application's database, if the machine wraps one. `guards` is
+    /// the built-in store that holds the machine's access rules and type versions, if it has one.
+    /// `access_staleness_max` is the setting of that name in `[limits]`.
     pub(crate) fn without_services(
         opened: Opened,
         readers: Option<Arc<dyn Readers>>,
@@ -122,10 +127,13 @@ impl Node<()> {
     ) -> Result<Self, NodeError> {
         let Opened { mut backend, transport, clock, reports, .. } = opened;
         let (mut database, mut activator) = (None, None);
+        // The program's own calls run as the root principal, which has all rights.
         if let Some(guards) = &guards {
             backend = Arc::new(Caller::embedded(backend, guards));
         }
         let kv = guards.as_ref().map(|guards| new_kv(&backend, guards)).transpose()?;
+        // A database gets a link for commands and queries. A database or a replicated type also
+        // needs the activator, which switches to a new version once all members have it.
         if let Some(((readers, guards), kv)) = readers.zip(guards.as_ref()).zip(kv.clone()) {
             let queries = Arc::new(LocalQueries::new(Arc::clone(&backend), readers));
             database = Some(Arc::new(quorate_services::state::Link { kv, queries }));

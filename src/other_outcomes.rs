@@ -1,4 +1,7 @@
 //! Carries out [`NodeBuilder::accept_other_outcomes`](crate::NodeBuilder::accept_other_outcomes).
+//!
+//! After a code change, replaying the log can give *other outcomes* than were recorded, and the
+//! node refuses to start. The operator can override that refusal with the id that the error names.
 
 use quorate_host::{SwitchError, SwitchOptions, data_dir_info};
 use quorate_replicator::{Durability, OpenError};
@@ -23,6 +26,10 @@ pub(crate) fn consents(config: &Config, given: Option<String>) -> Option<String>
     given.into_iter().chain(ids).reduce(|all, next| all + "," + &next)
 }
 
+/// Rewrites the data directory of a single node with this build's outcomes, before the node opens.
+///
+/// `difference` lists the ids that the operator has accepted, and `types` registers the program's
+/// replicated types. Does nothing if the replay shows no difference.
 pub(crate) async fn accept(
     mut config: Config,
     drivers: Drivers,
@@ -30,12 +37,14 @@ pub(crate) async fn accept(
     difference: String,
 ) -> Result<(), NodeError> {
     let runtime = tokio::runtime::Handle::try_current().map_err(|_| OpenError::NoRuntime)?;
-    // The call may stay in a program, so all that is no difference is left to the usual start.
+    // The program may pass the override at every start. Leave a missing or unreadable directory to
+    // the usual start, which creates or reports it.
     let Ok(Some(stored)) = data_dir_info(&config.node.data_dir) else { return Ok(()) };
     config.follow_secret();
     if config.cluster.has_secret() {
         config.node.id = stored.node.number();
     }
+    // A switch to the same driver backs up the directory, replays the log, and stores the result.
     let mut options = SwitchOptions::default();
     (options.accept_other_outcomes, options.allow_same_driver) = (Some(difference), true);
     let switched = runtime.spawn_blocking(move || {
@@ -52,10 +61,12 @@ pub(crate) async fn accept(
                 "accepted other outcomes; effects are held, and the old data is in {copy}"
             );
         }
+        // There is nothing to accept.
         Err(NodeError::Switch(SwitchError::SameOutcomes | SwitchError::InMemory)) => {}
         Err(NodeError::Switch(error)) if !matches!(error, SwitchError::HasOtherMembers) => {
             return Err(error.into());
         }
+        // The override does not apply, for example in a cluster. The usual start decides.
         Err(error) => tracing::warn!("accepted no other outcomes: {error}"),
     }
     Ok(())

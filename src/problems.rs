@@ -71,6 +71,8 @@ impl Reports {
         self.backups.lock().map(|(metrics, _)| metrics)
     }
 
+    /// Locks the map from a port's certificate setting, such as `http.certificate_file`, to the
+    /// certificate's expiry and the time from which to warn of it.
     pub(crate) fn port_certificates(
         &self,
     ) -> MutexGuard<'_, BTreeMap<&'static str, (SystemTime, SystemTime)>> {
@@ -110,6 +112,7 @@ impl Problems {
         let network = self.transport.as_ref().and_then(crate::network::transport);
         #[cfg(feature = "quic")]
         let network = network.map(|network| network.status());
+        // Each entry checks for one problem, and is `None` if the node does not have it.
         let observed = [
             shards.and_then(moves),
             shards.and_then(|shards| state(&shards.state_limits())),
@@ -152,8 +155,10 @@ impl Problems {
             #[cfg(feature = "quic")]
             shards.and_then(stalled_clients),
         ];
+        // Merge these with the failures that background tasks have reported, by kind.
         let mut found = self.reports.failures.lock().clone();
         found.extend(observed.into_iter().flatten());
+        // If the node knows a remedy for corrupt data, its advice replaces the general one.
         let problem = |(kind, message): (ProblemKind, _)| {
             let mut problem = kind.problem(message);
             if let Some(advice) = metrics.damage.remedy.and_then(|it| kind.advice_for(it)) {
@@ -167,9 +172,14 @@ impl Problems {
     }
 }
 
+/// Reports the TLS certificate that expires first, among those whose renewal is overdue.
+///
+/// `expiry` covers the transport's certificate and its issuer. `reports` has those of the HTTP and
+/// etcd ports.
 #[cfg(feature = "quic")]
 fn certificate(expiry: Option<quorate_transport_quic::Expiry>, reports: &Reports) -> Found {
     let (now, ports) = (SystemTime::now(), reports.port_certificates().clone());
+    // Each candidate is (its description, its expiry, when to start warning).
     let of_transport = expiry.into_iter().flat_map(|it| {
         [
             ("of the node".into(), it.certificate, it.certificate_warning),

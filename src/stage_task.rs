@@ -1,4 +1,8 @@
 //! The task that feeds a node's status to [`Stages`], and publishes and stores the resulting stage.
+//!
+//! A *stage* is the phase of a node, such as catching up, serving or removed. It decides which
+//! requests the node serves. The *policy* is the set of access rules; each consensus group has a
+//! copy.
 
 mod stages;
 
@@ -241,16 +245,23 @@ impl StageTask {
         self.shards.as_ref().map(Shards::stop_expecting_policy)
     }
 
-    /// If `stores_rules` is set, writes the default access rules to the policy, unless the policy
-    /// already has rules.
+    /// Replicates the default access rules, which give all rights to the clients in
+    /// `cluster.admin`.
+    ///
+    /// Does nothing if the cluster already has rules, or if `stores_rules` is false. That flag is
+    /// set if the cluster's secret names no administrator: a node that joins with only the secret
+    /// would otherwise give every client all rights.
     async fn store_rules(&self, backend: Arc<dyn Backend>) -> Result<(), Error> {
         let Some(shards) = self.shards.as_ref().filter(|_| self.stores_rules) else {
             return Ok(());
         };
-        // Check only the original groups: a group that was added later may not exist yet.
+        // Check only the `home_groups`, with which the cluster was created. A group that was added
+        // later may not exist yet.
         let has_rules = shards.policies().iter().take(self.home_groups).all(|it| it.is_enforced());
         let Some(rules) = shards.default_rules().filter(|_| !has_rules) else { return Ok(()) };
+        // Write as the root principal, which has all rights.
         let session = Session::new(Arc::new(Caller::embedded(backend, shards)))?;
+        // Check again inside the change, because another node may have stored rules meanwhile.
         let store = |policy: &mut Policy| match policy.is_enforced() {
             false => rules.policy().rules().try_for_each(|rule| {
                 policy.grant(rule.principal, rule.namespaces.clone(), &rule.rights)
@@ -290,8 +301,10 @@ impl StageTask {
     }
 }
 
-/// Tries a linearizable barrier in each group.
+/// Waits in each active group until this node has applied all that was committed before the call.
+/// Returns one result for each group.
 async fn barriers(backend: &Arc<dyn Backend>) -> Vec<Result<Position, ReadError>> {
+    // A read barrier takes a namespace, so pick one that maps to each group.
     let shards = backend.shard_of_each_active_group();
     let barrier = |it| backend.read_barrier(it, Consistency::Linearizable, ATTEMPT_TIMEOUT);
     join_all(shards.iter().map(barrier)).await

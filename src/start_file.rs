@@ -34,10 +34,13 @@ fn directory(config: &Config) -> Option<PathBuf> {
     (config.node.durability == Durability::Disk).then(|| config.node.data_dir.clone())
 }
 
+/// Opens the inventory of a data directory, which records the files that must exist and holds
+/// copies of the small ones.
 fn inventory(directory: &Path) -> io::Result<Inventory> {
     let disk = RealDisk::pinned(directory);
+    // The inventory is bound to the directory's random id, which is in the file MANIFEST.
     let store = match DataDir::peek_store(&disk) {
-        // A driver with its own storage has no MANIFEST, and so no copies of the files.
+        // A driver with its own storage writes no MANIFEST, so use zeros in place of the id.
         Err(DataDirError::NotSetUp) => [0; 16],
         store => store.map_err(io::Error::other)?,
     };

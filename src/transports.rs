@@ -62,6 +62,8 @@ pub struct Transports {
 const NONE: &str = "none";
 
 type Opening = Pin<Box<dyn Future<Output = Result<Arc<dyn Transport>, String>> + Send>>;
+/// Parses a transport's table of settings, and returns the future that opens the transport. It
+/// hides the transport's type, so that one map can hold all kinds.
 type Opener = Arc<
     dyn for<'de> Fn(Table<'de>, OpenParams<'_>) -> Result<Opening, erased_serde::Error>
         + Send
@@ -71,9 +73,11 @@ type Opener = Arc<
 /// Why a name selects no transport.
 #[derive(Debug, thiserror::Error)]
 enum UnknownTransport {
-    /// `way_out` is the application's hint from [`Transports::without`].
+    /// The program knows the transport, but was built without it. `way_out` says how to enable it,
+    /// and comes from [`Transports::without`].
     #[error("unknown transport {name:?}; {way_out}")]
     Omitted { name: String, way_out: String },
+    /// The program does not know the name.
     #[error("unknown transport {name:?}; available transports: {}", .available.join(", "))]
     Unregistered { name: String, available: Vec<&'static str> },
 }

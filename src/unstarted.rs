@@ -15,16 +15,19 @@ use crate::problem_kind::ProblemKind::ServiceNotRunning;
 /// How long a program has to start its services after the node has opened.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
+/// Tracks the configured services that the program has not yet reported as running.
 #[derive(Debug)]
 pub(crate) struct Unstarted {
     /// The configuration keys, such as `http.listen`, whose services have not started yet.
     keys: Mutex<Vec<&'static str>>,
     clock: Arc<dyn Clock>,
+    /// When the grace period ends, on `clock`. A missing service is a problem only from then on.
     due_at: Duration,
 }
 
 impl Unstarted {
-    /// Starts the grace period, after which a missing service is logged once.
+    /// Lists the services that `config` asks for. Any that have not started after `GRACE_PERIOD`
+    /// are logged once.
     pub(crate) fn watch(config: &Config, clock: &Arc<dyn Clock>) -> Arc<Self> {
         let Config { backup, etcd, http, .. } = config;
         let all = [
@@ -50,6 +53,7 @@ impl Unstarted {
         unstarted
     }
 
+    /// Records that the service of the setting `key`, such as `http.listen`, has started.
     pub(crate) fn remove(&self, key: &str) {
         self.keys.lock().retain(|known| *known != key);
     }
@@ -59,6 +63,7 @@ impl Unstarted {
         self.message().filter(|_| self.clock.now() >= self.due_at)
     }
 
+    /// Names the settings whose services have not started, even during the grace period.
     fn message(&self) -> Option<String> {
         let keys = Some(self.keys.lock().join(" and ")).filter(|keys| !keys.is_empty())?;
         Some(format!("the program ignores the setting of {keys}"))

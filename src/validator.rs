@@ -50,16 +50,20 @@ impl ValidatorDriver {
         Self { config, is_starting: start.is_some(), has_transport, in_memory: OnceLock::new() }
     }
 
-    /// See [`builtin::validator`](crate::builtin::validator).
+    /// Reads a validator's signing key and its genesis, the file that names the first validators.
+    /// Also returns the path of the file for its next key. Generates nothing.
+    ///
+    /// `table` is `[driver.quorum]`. See [`builtin::validator`](crate::builtin::validator).
     #[cfg(feature = "audit")]
     pub(crate) fn read(&self, table: &QuorumConfig) -> Result<(Setup, PathBuf), crate::OpenError> {
         use quorate_storage::{DataDir, RealDisk};
 
         let data_dir = &self.config.node.data_dir;
         let disk = RealDisk::new(data_dir);
-        // Opening the directory reports why it is unreadable.
+        // Treat an unreadable directory as empty: opening the node reports that error.
         let has_data = self.config.node.durability == Durability::Disk
             && matches!(DataDir::peek(&disk), Ok(Some(it)) if it.driver == Self::NAME);
+        // Generated files are in a subdirectory that is named after the data directory's id.
         let store = DataDir::peek_store(&disk).ok().filter(|_| has_data);
         let path = store.map(|store| generated::path(data_dir, store));
         let invalid = |error: KeyError| crate::OpenError::Config { problem: error.into() };
@@ -68,6 +72,7 @@ impl ValidatorDriver {
                 (Setup::read(self.home(), table).map_err(KeyError::Given), self.home().to_owned())
             }
             (KeySource::Generated(path), _) => (generated::read(&path), path),
+            // The directory has a validator's data, but neither a given nor a generated key.
             (KeySource::None, Some(path)) => {
                 return Err(invalid(KeyError::Missing { path }));
             }

@@ -46,12 +46,14 @@ impl BackupConfig {
             return;
         }
         self.url = directory.join(&self.url).display().to_string();
+        // Now only `directory` can make the path look malformed. A leading `./` marks it as local.
         if self.unusual_path().is_some() {
             self.url = Path::new(".").join(&self.url).display().to_string();
         }
     }
 
-    /// Returns why `url` is refused, if it is neither a URL nor a plain path.
+    /// Returns why `url` looks like a mistake, such as `~/backups` or `s3//bucket`. Returns `None`
+    /// for a URL or a plain path.
     pub fn unusual_path(&self) -> Option<UnusualPath> {
         new_path::check(self.url.as_ref()).err().filter(|_| !self.url.contains("://"))
     }

@@ -158,6 +158,7 @@ impl ConfigBuilder {
     ///
     /// Returns the first problem, with its location and the expected value.
     pub fn build(mut self) -> Result<Config, ConfigError> {
+        // The default file applies only if no file or text was given explicitly.
         if let Some(file) = self.default_file.take().filter(|_| self.source.is_none()) {
             self = self.file(file)?;
         }
@@ -169,17 +170,20 @@ impl ConfigBuilder {
             config = setting.apply(config)?;
         }
         config.cluster.secret = self.secret;
+        // A cluster secret changes the default driver and transport, and may determine the id.
         config.follow_secret();
         config.check()?;
         Ok(config)
     }
 }
 
-/// Parses the common sections of a configuration text.
+/// Parses the common sections of a configuration text, which are all but the tables of drivers and
+/// transports. Resolves relative paths, and records where each key was set.
 pub(super) fn read(mut source: SourceText) -> Result<Config, ConfigError> {
     let text = Arc::clone(&source.text);
     let mut root = DeTable::parse(&text)
         .map_err(|error| source.problem(error.span().unwrap_or(0..0), error.message().into()))?;
+    // `base_dir` is no setting of the node: it only moves the base of relative paths.
     if let Some(base) = root.get_mut().remove(BASE_DIR) {
         let Some(path) = base.get_ref().as_str() else {
             return Err(source.problem(base.span(), format!("{BASE_DIR} must be a path")));
@@ -224,6 +228,9 @@ pub(super) fn read(mut source: SourceText) -> Result<Config, ConfigError> {
 }
 
 impl Setting {
+    /// Returns `config` with this one key changed, and records the origin of the new value.
+    ///
+    /// Keys are known only by name, so the change goes through a TOML table and back.
     fn apply(self, config: Config) -> Result<Config, ConfigError> {
         let Self { key, value, origin } = self;
         let refuse = |problem: String| ConfigError::Setting {
@@ -249,12 +256,14 @@ impl Setting {
             }
             Value::Array(_) => {
                 let problem = r#"must be a list, as in a,b or ["a", "b"]"#;
+                // `node.founders` is the only list of numbers.
                 list(&value, key == "node.founders").ok_or_else(|| refuse(problem.into()))?
             }
             _ => Value::String(value.clone()),
         };
         let mut changed =
             Sections::deserialize(all).map_err(|error| refuse(error.message().to_string()))?;
+        // Carry over the source text and the origins, which the table does not hold.
         changed.source = config.source;
         changed.origins = config.origins;
         changed.origins.insert(key, origin);
@@ -262,7 +271,9 @@ impl Setting {
     }
 }
 
-/// Parses a list, written either as a TOML array or as comma-separated entries.
+/// Parses a list, written either as a TOML array or as comma-separated entries. Such entries are
+/// integers if `has_numbers` is set, and strings otherwise. Returns `None` if the text is
+/// malformed.
 fn list(text: &str, has_numbers: bool) -> Option<Value> {
     let table = format!("list = {text}").parse::<toml::Table>().ok();
     if let Some(list @ Value::Array(_)) = table.and_then(|mut it| it.remove("list")) {

@@ -38,6 +38,7 @@ impl Config {
         if self.node.data_dir.as_os_str().is_empty() {
             return Err(self.problem_with("node.data_dir", "must name a directory"));
         }
+        // The empty base stands for the working directory.
         self.check_data_dir(Path::new(""))?;
         let (oldest, newest) = (ProtocolVersion::OLDEST_PROPOSED, ProtocolVersion::NEWEST);
         if !(oldest.number()..=newest.number()).contains(&self.node.protocol_max) {
@@ -110,6 +111,7 @@ impl Config {
         if self.cluster.has_secret() {
             self.check_secret()?;
         }
+        // These sections check themselves, and return the invalid key with its problem.
         let problem = self.http.problem().or_else(|| self.backup.problem());
         let problem = problem.or_else(|| self.cluster.problem());
         let problem = problem.or_else(|| self.etcd.problem(&self.http));
@@ -121,6 +123,7 @@ impl Config {
     pub(super) fn check_data_dir(&self, base: &Path) -> Result<(), ConfigError> {
         let path = &self.node.data_dir;
         let Err(unusual) = new_path::check(path) else { return Ok(()) };
+        // If only the first component is suspicious, look for that one. Otherwise, the whole path.
         let first = path.iter().next().filter(|_| matches!(unusual, UnusualPath::Relative(_)));
         match base.join(first.map_or(&**path, Path::new)).exists() {
             true => Ok(()),

@@ -11,6 +11,7 @@ pub(super) fn variable_of(key: &str) -> String {
 }
 
 /// Returns what to write instead of an unknown variable, if it was probably meant as a setting.
+/// `known` lists the variables of all settings.
 pub(super) fn hint(variable: &str, known: &[String]) -> Option<String> {
     let name = |variable: &str| variable.trim_start_matches(VARIABLE_PREFIX).to_lowercase();
     let own = name(variable);
@@ -18,6 +19,8 @@ pub(super) fn hint(variable: &str, known: &[String]) -> Option<String> {
     if let Some((_, nearest)) = near.min() {
         return Some(format!("did you mean {nearest}?"));
     }
+    // No name is close. The variable may aim at a driver's or transport's table, as
+    // `QUORATE_DRIVER_RAFT_...` does, but those tables cannot be set from the environment.
     let section = own.split('_').next().filter(|section| PLUGGED.contains(section))?;
     Some(format!(
         "{} selects the {section}, and its settings have no variables; write them into the table \
@@ -26,7 +29,8 @@ pub(super) fn hint(variable: &str, known: &[String]) -> Option<String> {
     ))
 }
 
-/// Returns the number of wrong characters, if `name` is a misspelling of `known`.
+/// Returns the edit distance, if `name` is a misspelling of `known`, with or without its section.
+/// Both are variable names in lower case and without the prefix, such as `node_data_dir`.
 fn typos(name: &str, known: &str) -> Option<usize> {
     /// A name counts as a misspelling if it has at most one typo per this many characters.
     const CHARACTERS_PER_TYPO: usize = 5;

@@ -1,4 +1,7 @@
 //! A [`Config`] as a field of the application's own configuration.
+//!
+//! Implements serde's traits for `Config`. Drivers and transports are *plugged in*: each has its
+//! own table, such as `[driver.raft]`, which only that driver or transport can interpret.
 
 use std::path::{Path, PathBuf};
 
@@ -25,12 +28,14 @@ enum Unwritable {
 }
 
 impl Serialize for Config {
+    /// Writes the keys that were set or changed. Fails if that could expose a secret.
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         written(self).map_err(ser::Error::custom)?.serialize(to)
     }
 }
 
 impl<'de> Deserialize<'de> for Config {
+    /// Reads the keys of a configuration file from any self-describing format.
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         read(&Table::deserialize(from)?).map_err(de::Error::custom)
     }
@@ -39,6 +44,7 @@ impl<'de> Deserialize<'de> for Config {
 /// Builds a `Config` from a nested table. The ranges of the values are checked only when the node
 /// opens, because the program may still add a secret.
 fn read(table: &Table) -> Result<Config, ConfigError> {
+    // Convert the table to TOML text, to reuse the parser of files and its error messages.
     let (name, text) = ("nested configuration".into(), dotted(table).join("\n").into());
     let mut config = builder::read(SourceText { name, text, directory: None })?;
     config.follow_secret();
@@ -64,6 +70,8 @@ fn written(config: &Config) -> Result<Table, Unwritable> {
     } else if config.backup.url_may_be_secret() {
         return Err(Unwritable::Password);
     }
+    // Flatten both to maps from `section.key` to the value. A key that the program has assigned
+    // directly has no recorded origin, so `is_set` also compares with the default.
     let (own, defaults) = (leaves(config), leaves(&Config::default()));
     let is_set = |key: &str| config.origin(key) != Origin::Default || own[key] != defaults[key];
     let (mut resolved, working) = (config.clone(), std::env::current_dir()?);
@@ -73,12 +81,14 @@ fn written(config: &Config) -> Result<Table, Unwritable> {
     if is_set("node.data_dir") && !config.node.data_dir.as_os_str().is_empty() {
         resolved.node.data_dir = working.join(&config.node.data_dir);
     }
+    // Keep only the keys that are set.
     let mut root = table(&resolved)?;
     for (section, keys) in &mut root {
         if let Value::Table(keys) = keys {
             keys.retain(|key, _| is_set(&format!("{section}.{key}")));
         }
     }
+    // Add the tables of drivers and transports, and then drop the sections that are still empty.
     let mut has_tables = false;
     for section in PLUGGED {
         let tables = plugged(config, section);
@@ -95,13 +105,15 @@ fn written(config: &Config) -> Result<Table, Unwritable> {
     Ok(root)
 }
 
-/// Returns the driver or transport tables of `section`, such as `[driver.raft]`, by name.
+/// Returns the tables under `section`, which is `driver` or `transport`, by name. A table that the
+/// program has set replaces the file's table of the same name.
 fn plugged(config: &Config, section: &str) -> Table {
     let of_file = |source: &SourceText| source.text.parse::<Table>().ok()?.remove(section);
     let mut tables = match config.source.as_ref().and_then(of_file) {
         Some(Value::Table(keys)) => keys,
         _ => Table::new(),
     };
+    // Drop the section's plain keys, such as `kind`.
     tables.retain(|_, value| value.is_table());
     for (key, table) in &config.tables {
         if let Some((_, name)) = key.split_once('.').filter(|(own, _)| *own == section) {
@@ -113,8 +125,9 @@ fn plugged(config: &Config, section: &str) -> Table {
 
 /// Removes the keys with default values from the table `driver.quorum`.
 ///
-/// `set_driver` writes every key, including the default name of the key file. A validator generates
-/// its key file only if the table does not name one.
+/// `set_driver` writes every key, including the default name of the key file. Read back, that name
+/// would look like an explicit choice, and the validator would no longer generate its own key.
+/// `key` is the name of `table`; any other table is returned unchanged.
 #[cfg_attr(not(feature = "quorum"), expect(unused, reason = "no other driver tells them apart"))]
 fn without_defaults(key: &str, mut table: Table) -> Table {
     #[cfg(feature = "quorum")]

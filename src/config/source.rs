@@ -25,6 +25,10 @@ pub(super) struct SourceText {
 }
 
 impl SourceText {
+    /// Records in `origins` where in the text each key of `table` is set, including nested keys.
+    ///
+    /// `path` is the dotted name of `table`, and empty for the root. Fails on a setting that no
+    /// longer exists, and on an integer beyond `i64`.
     pub(super) fn note_origins(
         &self,
         path: &str,

@@ -36,6 +36,7 @@ pub(super) fn key_of<'a>(
         return Ok(None);
     }
     let known = Vec::from_iter(keys.iter().map(|key| variable_of(key)));
+    // Without a hint, the name resembles no setting.
     if hint(variable, &known).is_none() {
         // Scripts may have such a variable of their own, so this is no error.
         let hint = match variable {

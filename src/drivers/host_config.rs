@@ -1,4 +1,7 @@
 //! Translates the common settings for the host.
+//!
+//! The *host* is the runtime that all drivers share: the event loop, the log, checkpoints and
+//! snapshots. It runs one or more consensus *groups*.
 
 use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, ProtocolVersion, Retain};
 
@@ -13,6 +16,7 @@ const GROUPS_PER_INTERVAL: u32 = 128;
 const SMALL_STATE_BYTES: u64 = 1 << 20;
 const SMALL_GROUP_BYTES: u64 = 32 << 10;
 
+/// Builds the host's settings from `config`, and divides node-wide budgets among the groups.
 pub(crate) fn host_config(config: &Config) -> HostConfig {
     let Config { node, shard, limits, checkpoint, snapshot, log, retain, .. } = config;
     let groups = shard.groups.saturating_add(shard.added_groups).max(1);
@@ -22,7 +26,8 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.added_groups = shard.added_groups;
     host.leaders_together = shard.leaders_together;
     host.forward = node.forward;
-    // Opening refuses an unknown version. Other commands must not raise the version by mistake.
+    // Opening a node refuses an unknown version before it gets here. Offline commands may not, so
+    // fall back to the oldest version, which cannot upgrade the data by mistake.
     host.protocol_max =
         ProtocolVersion::from_number(node.protocol_max).unwrap_or(ProtocolVersion::OLDEST_PROPOSED);
     host.create_if_missing = node.create_if_missing;
@@ -37,15 +42,19 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.log_time_drift_max = limits.log_time_drift_max;
     host.checkpoint = CheckpointPolicy {
         log_bytes: checkpoint.log_bytes,
+        // Stretch the interval if there are many groups, to bound the node's checkpoint rate.
         interval: checkpoint.interval.saturating_mul(groups.div_ceil(GROUPS_PER_INTERVAL)),
         ..CheckpointPolicy::default()
     };
     host.checkpoint_log_bytes_max = checkpoint.effective_log_bytes_max();
+    // A group with a larger state skips timed checkpoints until it has about as much new log.
     host.checkpoint_deferred_above = defers_checkpoints(config)
         .then(|| SMALL_GROUP_BYTES.max(SMALL_STATE_BYTES / u64::from(groups)));
+    // A rate of 0 means no limit.
     host.snapshots.bytes_per_second = Some(snapshot.bytes_per_second).filter(|bytes| *bytes > 0);
     host.snapshots.sends_max = count(snapshot.sends_max);
     host.snapshots.bytes_max = snapshot.bytes_max;
+    // Each group retains `retain.bytes` of log, but at most its equal share of the node's total.
     let share = retain.total_bytes.max(retain.bytes) / u64::from(groups);
     host.retain = Retain { bytes: retain.bytes.min(share), age: retain.age };
     host.trim_on_low_space = retain.trim_on_low_space;

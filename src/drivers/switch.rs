@@ -79,6 +79,7 @@ impl Drivers {
         options: &SwitchOptions,
         machine: Option<MakeMachine<'_>>,
     ) -> Result<SwitchReport, NodeError> {
+        // `tracked` keeps a handle to the built-in store of each machine that the switch creates.
         let (machine, tracked) = (or_built_in(machine, config), TrackedMachines::default());
         self.run(config, to, options, &|group| tracked.track(group, machine(group)), &tracked)
     }

@@ -1,7 +1,11 @@
-//! Exchanges the introductions of a running node, and makes the changes that its healer selects.
+//! Keeps the members and their addresses up to date on a running node that has the cluster's
+//! secret.
+//!
+//! An *introduction* is a message in which two nodes exchange their ids, roles and addresses. The
+//! *healer* plans membership changes from them. A *founding* is one creation of the cluster.
 //!
 //! A node introduces itself each second while it lacks its role, a leader, a peer or its own
-//! address, and otherwise twice a minute.
+//! address. Otherwise it is *settled*, and does so twice a minute.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -40,6 +44,8 @@ const MISSES_MAX: u32 = 2;
 /// For how many rounds a node keeps sending its address to a member that has not confirmed it.
 const REPEATS_MAX: u32 = 10;
 
+/// The state that a node shares between sending introductions, answering them, and changing
+/// members.
 #[derive(Debug)]
 pub(super) struct MemberSync {
     node: NodeId,
@@ -47,7 +53,9 @@ pub(super) struct MemberSync {
     network: Arc<Network>,
     /// Weak, so that a dropped node stops.
     backend: Weak<dyn Backend>,
+    /// The origin of the times that the healer gets.
     began: Instant,
+    /// Tracks the node's phase, such as serving or removed.
     life: Arc<StageTask>,
     state: Mutex<SyncState>,
     /// Wakes the healer when a node that is no member has introduced itself.
@@ -87,6 +95,7 @@ struct Observed {
 }
 
 impl MemberSync {
+    /// Starts from the known addresses in `book`. `cluster.advertise` overrides the node's own.
     pub(super) fn new(
         settings: Settings,
         mut book: AddressBook,
@@ -132,6 +141,10 @@ impl MemberSync {
         );
     }
 
+    /// Introduces this node to the others whenever that is due, and reports failures in `troubles`.
+    ///
+    /// Persists the known addresses in the file `addresses`, and the id of the founding in the file
+    /// `founding`. Returns `None` once the node has been dropped.
     async fn keep_introducing(
         &self,
         mut addresses: StartFile,
@@ -150,6 +163,7 @@ impl MemberSync {
             };
             let is_settled = self.is_settled(&observed);
             if is_settled {
+                // The list of members is current, so forget the addresses of all other nodes.
                 self.state.lock().book.retain(|node| own.members.contains(&node));
             }
             if !is_settled || self.is_due(&rounds, &observed) {
@@ -160,6 +174,8 @@ impl MemberSync {
                     problems::of_seeds(&own, &answers, &self.settings.seeds()),
                 );
             }
+            // Report one obstacle: a node that does not get its role, else a failed write of the
+            // addresses, else the trouble from above.
             let note =
                 self.state.lock().healer.notes().next().map(|(it, note)| format!("{it}: {note}"));
             let text = self.state.lock().book.to_string();
@@ -281,15 +297,19 @@ impl MemberSync {
         ))
     }
 
+    /// Returns the node's consensus groups and connections, or `None` if the node has been dropped.
     fn observe(&self) -> Option<Observed> {
         let status = self.backend.upgrade()?.status();
         let (home, all) = (status.home_groups().len(), status.groups.len());
-        // An added group counts once it is founded.
+        // The first `home` groups exist from the cluster's creation. Skip a group that was added
+        // later until this node knows its members.
         let groups = status.groups.into_iter().enumerate();
         let groups = groups.filter(|(at, it)| *at < home || !it.members.is_empty());
         let groups: Vec<_> = groups.map(|(_, group)| group).collect();
         let peers = self.network.status().peers;
         let connected = peers.iter().filter(|peer| peer.state == PeerState::Connected);
+        // Only a peer can report a second process of this node, so that is possible until some dial
+        // has had a result. A node that began with an empty directory cannot be a copy.
         let is_untried = |peer: &PeerStatus| peer.state == PeerState::Connecting { reason: None };
         let has_tried =
             self.settings.own.is_new || peers.is_empty() || !peers.iter().all(is_untried);
@@ -401,6 +421,7 @@ impl MemberSync {
 }
 
 impl Introductions for MemberSync {
+    /// Takes in another node's introduction, and returns this node's own as the answer.
     fn answer(&self, message: &[u8]) -> Result<Bytes, IntroductionRefusal> {
         let theirs = decode_received(message)?;
         let observed = self.observe().ok_or(IntroductionRefusal::ShuttingDown)?;
@@ -410,12 +431,15 @@ impl Introductions for MemberSync {
             self.newcomer.notify_one();
         }
         let mut state = self.state.lock();
+        // The cluster has split if the sender is in another founding that has members and lists
+        // this node's address. Remember where that other part is.
         if own.is_foreign_to(&theirs)
             && !theirs.members.is_empty()
             && own.address().is_some_and(|it| theirs.addresses.lists(it))
         {
             state.rival = theirs.address().map(|at| (at.into(), Instant::now()));
         }
+        // Tell the sender why it does not have its requested role yet, if the healer knows.
         let note = state.healer.notes().find(|(node, _)| Some(*node) == theirs.node);
         own.note = note.map(|(_, note)| note.to_owned()).unwrap_or_default();
         Ok(own.encode())

@@ -1,4 +1,8 @@
 //! The settings of a node that forms a cluster, from its configuration and the cluster's secret.
+//!
+//! The *secret* is a key that all nodes share, with the addresses of the *founders*, which create
+//! the cluster. An *introduction* is a message in which two nodes exchange ids, roles and
+//! addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -33,8 +37,10 @@ pub(super) type Answers = BTreeMap<String, Result<Introduction, AnswerError>>;
 /// Why the node at an address has not answered with a valid introduction.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AnswerError {
+    /// The node was unreachable, timed out, or refused to answer.
     #[error(transparent)]
     Unanswered(#[from] IntroductionError),
+    /// The answer cannot be decoded.
     #[error("{address}: {cause}")]
     Malformed { address: String, cause: Malformed },
 }
@@ -53,7 +59,8 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads and checks the secret.
+    /// Reads and checks the secret, chooses the address to listen on, and prepares the fixed part
+    /// of this node's introductions.
     pub(crate) fn of(config: &Config) -> Result<Self, NodeError> {
         let (cluster, kind) = (config.cluster.clone(), config.transport.kind.clone());
         let failed = |problem| NodeError::Transport { kind: kind.clone(), problem };
@@ -65,6 +72,8 @@ impl Settings {
             return Err(failed(format!("`admin:` in the secret {}", Administrators::FORM)));
         }
         let mut network = network::settings(config)?;
+        // `cluster.listen` wins. If no address is configured at all, take the port and the IP
+        // version of the advertised address, or else of the first founder.
         if let Ok(listen) = cluster.listen.parse() {
             network.listen = listen;
         } else if network.listen == NetworkConfig::default().listen {
@@ -84,6 +93,7 @@ impl Settings {
             ClusterRole::Spare => RequestedRole::Spare(cluster.replace_after),
         };
         let groups = (config.shard.groups, config.shard.added_groups);
+        // A random number, by which this process notices that it has dialled itself.
         let process = quorate_replicator::SessionId::random().map_err(NodeError::Random)?.bytes();
         let process = u64::from_le_bytes(*process.first_chunk().expect("an id has 16 bytes"));
         let replace_after = cluster.replace_silent.then_some(cluster.replace_after);
@@ -184,7 +194,7 @@ pub(super) fn decode_received(message: &[u8]) -> Result<Introduction, Introducti
         .map_err(|Malformed(problem)| IntroductionRefusal::Malformed { problem })
 }
 
-/// Sends `own` to all `addresses` at once.
+/// Sends this node's introduction `own` to all `addresses` at once, and collects their answers.
 pub(super) async fn introduce(
     network: &Network,
     own: &Introduction,

@@ -70,6 +70,8 @@ impl<S: ?Sized> Node<S> {
         }
         let backend = Arc::clone(&self.shared.backend);
         let administrators = &self.shared.problems.administrators;
+        // The built-in store enforces its own access rules. Without it, use `cluster.admin`, if
+        // set.
         let service = match (&self.shared.problems.shards, administrators.rules.clone()) {
             (Some(shards), _) => {
                 Service::new(backend, shards).access_staleness_max(self.shared.access_staleness_max)
@@ -78,6 +80,7 @@ impl<S: ?Sized> Node<S> {
             (None, None) => Service::for_custom_machine(backend),
         };
         let network = self.shared.network()?;
+        // From now on any client can connect, so the status warns if access is unrestricted.
         administrators.note_client(None);
         let service = service
             .queries(self.shared.database.as_ref().map(|link| Arc::clone(&link.queries)))

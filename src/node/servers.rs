@@ -40,6 +40,7 @@ impl<S: ?Sized> Node<S> {
     #[cfg(feature = "quic")]
     pub fn reload_certificates(&self) -> Result<(), NodeError> {
         let network = self.shared.network()?;
+        // A node with a secret has no certificate files: it issues its own certificate.
         #[cfg(feature = "raft")]
         if let Some(renewer) = &self.shared.renewer {
             let checked = renewer.check(std::time::SystemTime::now());
@@ -128,12 +129,16 @@ impl<S: ?Sized> Node<S> {
         self.shared.guards.as_ref()
     }
 
-    /// Like [`authorizer`](Node::authorizer), or `None` with a low-level state machine.
+    /// Returns the checker of the access rights of the client `principal`, on any kind of node.
+    ///
+    /// Like [`authorizer`](Node::authorizer), but returns `None` if the state machine has no
+    /// built-in store, and therefore no access rules.
     #[cfg(feature = "quic")]
     #[doc(hidden)]
     pub fn any_authorizer(&self, principal: &str) -> Option<Authorizer> {
         let (backend, shards) =
             (Arc::clone(&self.shared.backend), self.shared.problems.shards.as_ref()?);
+        // The node now serves a client, so the status warns if access is unrestricted.
         self.shared.problems.administrators.note_client(Some(principal));
         Some(Authorizer::new(backend, shards, principal, self.shared.access_staleness_max))
     }

@@ -1,4 +1,8 @@
 //! The [`Replicator`] of a node, which keeps the node running.
+//!
+//! A *replicator* is the handle through which a program proposes and subscribes to writes. `Shared`
+//! implements it on top of the *backend*, which is the running consensus driver with its state
+//! machine.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,33 +36,46 @@ pub(super) struct Shared {
     pub(super) session: Session,
     /// The locks to close with the node; `None` with a custom state machine.
     pub(super) locks: Option<Locks>,
+    /// The thread that moves idle namespaces to disk, if that is enabled.
     pub(super) cooler: Option<Cooler>,
     /// Activates new versions of replicated types. `None` without such types or a database.
     pub(super) activator: Option<Activator>,
-    /// `None` unless the state machine has a database.
+    /// Sends commands and queries to the application's database, if the state machine has one.
     pub(super) database: Option<Arc<quorate_services::state::Link>>,
     /// A client of the built-in store inside a custom machine or next to a database. That store
     /// holds the access rules and type versions.
     pub(super) guards: Option<Kv>,
+    /// Finds the problems that the status lists.
     pub(super) problems: Arc<Problems>,
+    /// The revoked TLS keys.
     pub(super) revocations: Arc<Revocations>,
+    /// The background tasks, which stop when the node closes.
     pub(super) tasks: Tasks,
+    /// The setting `node.operators`: the ids of the TLS keys that may approve validator changes.
     pub(super) operators: Vec<String>,
+    /// Tracks the use of the data directory, so that the next open in this process can wait for it.
     pub(super) directory: Directory,
     pub(super) opened_at: std::time::SystemTime,
+    /// Tracks the node's phase, such as catching up, serving or removed.
     #[cfg(feature = "quic")]
     pub(super) life: Arc<crate::stage_task::StageTask>,
     /// Renews the node's TLS certificate. `None` unless the node has a cluster's secret.
     #[cfg(all(feature = "raft", feature = "quic"))]
     pub(super) renewer: Option<Arc<crate::forming::Renewer>>,
+    /// How long the node may serve a read after the right to it was revoked, if it lags or is cut
+    /// off.
     #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
     pub(super) access_staleness_max: Duration,
 }
 
 impl Shared {
+    /// Closes the node, and stops its background tasks. The report lists the leadership transfers.
     pub(super) async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
         let Self { backend, transport, locks, clock, cooler, activator, .. } = self;
         activator.iter().for_each(Activator::stop);
+        // A node has an activator if it runs the application's types or database. The next build
+        // may replay their commands differently, so end with a checkpoint. A single node must write
+        // one. A cluster member only tries, and not with a database.
         let last_checkpoint = activator.as_ref().and_then(|_| {
             let status = backend.status();
             match status.groups.iter().all(is_alone) {
@@ -83,6 +100,7 @@ impl Shared {
         report
     }
 
+    /// Returns the node's QUIC or TCP transport, or an error that says how to enable one.
     #[cfg(feature = "quic")]
     pub(super) fn network(&self) -> Result<Arc<crate::network::Network>, NodeError> {
         self.transport.as_ref().and_then(crate::network::transport).ok_or_else(|| {
@@ -120,14 +138,17 @@ impl Replicator for Shared {
         self.backend.read_barrier(namespace, level, within).await
     }
 
+    /// Returns the backend's status, with the problems and the health that only the node knows.
     fn status(&self) -> Status {
         let mut status = self.backend.status();
         status.has_operators = Some(!self.operators.is_empty());
         status.problems = self.problems.find(&status);
         #[cfg(feature = "quic")]
         {
+            // The node's phase can override the backend's health, for example while it catches up.
             status.health = self.life.cycle.health(status.health);
         }
+        // A background task has stopped the node.
         if let Some(cause) = self.problems.reports.fault.get() {
             status.health = Health::Faulted { cause: cause.clone() };
         }
@@ -159,6 +180,7 @@ impl fmt::Debug for Shared {
     }
 }
 
+/// Returns whether the consensus group has exactly one node, counting voters and learners.
 pub(super) const fn is_alone(group: &GroupStatus) -> bool {
     group.members.len() + group.learners.len() == 1
 }

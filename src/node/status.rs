@@ -36,6 +36,7 @@ impl<S: ?Sized> Node<S> {
     pub fn metrics(&self) -> Metrics {
         let mut metrics = self.shared.backend.admin().metrics();
         metrics.backups = self.shared.problems.reports.backups();
+        // Add the expiry of each TLS certificate that the HTTP or etcd port has reported.
         let ports = self.shared.problems.reports.port_certificates().clone();
         metrics.port_certificates = ports.into_iter().map(|(key, (end, _))| (key, end)).collect();
         metrics.opened_at = Some(self.shared.opened_at);

@@ -11,7 +11,10 @@ use crate::setup::files::{AUTHORITY_FILE, CLIENT_FILE, GENESIS_FILE, KEY_FILE, N
 use crate::setup::founding::Founding;
 
 impl Cluster {
-    /// Returns the configuration of a node. `operator` is the id of a key.
+    /// Returns the text of the configuration file for `node`, which listens at `address`.
+    ///
+    /// `operator` is the id of the TLS key that may approve changes at this node. `program` is the
+    /// name of the executable, for the comments in the file.
     pub fn node_toml(
         &self,
         node: NodeId,
@@ -19,6 +22,7 @@ impl Cluster {
         operator: Option<&str>,
         program: &str,
     ) -> String {
+        // If the cluster grows from an existing single node, that node keeps its data directory.
         let data_dir = match &self.from {
             Some((from, directory)) if *from == node => directory.display().to_string(),
             _ => "data".into(),
@@ -132,6 +136,7 @@ impl Cluster {
             self.groups,
             self.transport_line()
         );
+        // With a secret, nodes may change ids and addresses, so list only where to start looking.
         if self.has_secret {
             return format!("{text}seeds            = {:?}\n", self.addresses());
         }

@@ -78,16 +78,23 @@ impl Cluster {
         sync_directory(directory)
     }
 
-    /// Writes the permit that lets `node` create this new cluster into its `directory`, if the node
-    /// needs one. Also deletes the node's record of having created a cluster before.
+    /// Writes a permit into the `directory` of `node`, if the node needs one to create this
+    /// cluster.
+    ///
+    /// The permit is a file with a deadline, next to the node's key. It keeps nodes that later lose
+    /// their data from creating a second cluster. This call also deletes the node's record of
+    /// having created a cluster before.
     ///
     /// # Errors
     ///
     /// A file cannot be written.
     pub fn permit_founding(&self, directory: &Path, node: NodeId) -> Result<(), SetupError> {
+        // Choose the key file next to which the permit goes.
         let key = match &*self.driver {
+            // A node that joins, or a cluster that grows from existing data, creates nothing.
             _ if self.from.is_some() || !self.founders.contains(&node) => return Ok(()),
             "raft" => directory.join("node.key"),
+            // A single validator keeps the permit next to its signing key.
             _ if self.begins_alone() => directory.join(KEY_FILE),
             _ => return Ok(()),
         };

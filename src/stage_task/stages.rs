@@ -1,4 +1,6 @@
-//! The transitions between the [stages](Stage) of a node, without clocks, tasks or files.
+//! The transitions between the [stages](Stage) of a node, without clocks, tasks or files. A *stage*
+//! decides which requests the node serves. *Progress* is how far this process has got since its
+//! start.
 //!
 //! ```text
 //!   progress:  Behind --CaughtUp--> CaughtUp --has its vote--> Settled        any --> Ended
@@ -100,7 +102,7 @@ impl Stages {
         matches!(self.progress, StartProgress::Ended(_))
     }
 
-    /// Returns the stage after `event`.
+    /// Advances the progress by `event`, and returns the stage that follows from it.
     pub(super) fn handle(&mut self, event: Event) -> Stage {
         let seen = match event {
             Event::Observed(seen) | Event::CaughtUp(seen) => seen,
@@ -109,12 +111,16 @@ impl Stages {
         self.progress = match (self.progress, event) {
             (StartProgress::Ended(end), _) | (_, Event::Ended(end)) => StartProgress::Ended(end),
             _ if seen.is_removed => StartProgress::Ended(End::Removed),
+            // Only the event `CaughtUp` ends `Behind`, and a settled node stays settled.
             (StartProgress::Behind, Event::Observed(_)) | (StartProgress::Settled, _) => {
                 self.progress
             }
+            // The node has caught up, but still waits to become a member or a voter.
             _ if seen.lacks_vote || seen.is_outsider => StartProgress::CaughtUp,
             _ => StartProgress::Settled,
         };
+        // A node that is behind may serve only once its access rules are as new as when it last
+        // caught up, before the restart. If it has never caught up, its rules are unknown.
         let lacks_rules = self.known_policy.is_none_or(|known| seen.policy_version < known);
         match self.progress {
             StartProgress::Behind if lacks_rules && seen.awaits_addition => Stage::Waiting,

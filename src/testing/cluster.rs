@@ -64,8 +64,10 @@ pub struct Cluster<S = Namespaces> {
     running: BTreeMap<NodeId, Running<S>>,
 }
 
+/// The future that opens one node.
 type Opening<S> = Pin<Box<dyn Future<Output = Result<Node<S>, NodeError>> + Send>>;
 
+/// A started node, and its end of the simulated network.
 struct Running<S> {
     node: Arc<Node<S>>,
     transport: Arc<MemoryTransport>,
@@ -184,6 +186,8 @@ impl ClusterBuilder {
         self.launch(move |id, builder| Box::pin(builder.open_with(machine(id).into()))).await
     }
 
+    /// Creates the simulated network and disks, starts all nodes, and waits until they are ready.
+    /// The cluster calls `open` at each start or restart of a node.
     async fn launch<S>(
         self,
         open: impl Fn(NodeId, NodeBuilder) -> Opening<S> + Send + Sync + 'static,
@@ -198,6 +202,7 @@ impl ClusterBuilder {
                  `#[tokio::test(start_paused = true)]`",
             ));
         }
+        // The hub is the in-memory network. It delays messages, but loses none.
         let hub = MemoryHub::new(recipe.seed);
         let delay = Duration::from_millis(1)..=Duration::from_millis(5);
         hub.set_faults(&LinkFaults::none().delay(delay))?;
@@ -364,6 +369,7 @@ impl<S> fmt::Debug for Cluster<S> {
     }
 }
 
+/// Refuses a cluster with no nodes, or with more than `SIZE_MAX`.
 fn check_size(size: u64) -> Result<(), Error> {
     if (1..=SIZE_MAX).contains(&size) {
         return Ok(());

@@ -1,4 +1,7 @@
 //! The errors of a generated key.
+//!
+//! A validator without a configured signing key generates one, together with its *genesis*, the
+//! file that names the first validators.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,9 +26,11 @@ pub(super) enum KeyError {
          or restore a backup into a new directory ({source})"
     )]
     Unusable { source: SetupError },
+    /// The key or the genesis that `[driver.quorum]` names cannot be read.
     #[cfg(feature = "audit")]
     #[error(transparent)]
     Given(SetupError),
+    /// The files that `[driver.quorum]` names fail with `problem`, and the node has generated ones.
     #[error(
         "{problem}; the node generated its key and genesis in {path:?}: remove the file settings \
          from [driver.quorum]; to change the genesis, switch to driver local and back"

@@ -1,4 +1,8 @@
 //! Accepts incoming connections from the peers and clients of this cluster.
+//!
+//! The *dialler* is the end that opened the connection. After the TLS handshake, it sends a *hello*
+//! that identifies its process. A node with the cluster's shared secret may instead send an
+//! *introduction*: one message, such as a request to join, for which it need not be a peer.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -151,6 +155,7 @@ async fn admit(
 ) -> Result<Option<Admitted>, Option<String>> {
     let connection = connecting.await.map_err(|error| lost("the dialler", &error))?;
     let away = |code, reason| reject(&connection, code, reason);
+    // Read the identity that the dialler has proved with its TLS certificate.
     let certified =
         proved(&*connection).map_err(|error| away(CloseCode::Greeting, error.to_string()))?;
     match &certified.subject {
@@ -159,6 +164,7 @@ async fn admit(
                 || member(node, *id).map_err(|error| away(CloseCode::NotAPeer, error.to_string()));
             let introductions =
                 node.introductions().filter(|_| introduce::has_secret(node, &*connection));
+            // Only a dialler with the secret may send a first message without being a peer.
             let decoder = match introductions {
                 Some(_) => Decoder::only(Kind::Hello).or(Kind::Introduction),
                 None => member().map(|_| Decoder::only(Kind::Hello))?,
@@ -175,6 +181,7 @@ async fn admit(
         Subject::Client { name, .. } => {
             let clients = node.clients().ok_or_else(|| {
                 let reason = match node.id.number() {
+                    // A node has the id 0 until it has joined a cluster.
                     0 => "this node has no data yet, and still looks for its cluster".into(),
                     _ => format!(
                         "client {name} cannot connect as a node, and {} serves no clients; dial a \
@@ -192,10 +199,13 @@ async fn admit(
 /// Why a node with a valid TLS certificate may not connect.
 #[derive(Debug, thiserror::Error)]
 enum NotAPeer {
+    /// The dialler has this node's own id.
     #[error("the dialler presented this node's own certificate; is {id} running twice?")]
     OwnCertificate { id: NodeId },
+    /// The dialler `id` is unknown to this node, `me`. With a secret, the leader adds it unasked.
     #[error("{id} is not a peer of {me}; the leader adds each new node with the secret")]
     AwaitsLeader { id: NodeId, me: NodeId },
+    /// The dialler `id` is unknown to this node, `me`. Without a secret, an operator must add it.
     #[error("{id} is not a peer of {me}; add it to the members first")]
     AwaitsOperator { id: NodeId, me: NodeId },
 }
@@ -242,6 +252,11 @@ async fn greet_client(
     Ok(Admitted { remote: RemoteKind::Client(guard), send, hello: node.welcome().encode() })
 }
 
+/// Checks the hello in `body`, and makes `connection` the active one to `peer` if it wins over any
+/// other. `send` is the stream for this node's answering hello.
+///
+/// On failure, closes the connection. The error is the reason to report, or `None` if the
+/// connection has merely lost a harmless race.
 fn greet_peer(
     node: &Arc<Node>,
     connection: &Arc<dyn Connection>,
@@ -256,10 +271,13 @@ fn greet_peer(
     theirs
         .check(node.cluster, id, node.id)
         .map_err(|error| reject(connection, CloseCode::Greeting, error.to_string()))?;
+    // Stay unconnected if another process may be running as this node.
     if let Some(reason) = duplicates::reason_to_wait(node, peer) {
         return Err(reject(connection, CloseCode::Superseded, reason));
     }
     let from = connection.remote_address();
+    // Decide and switch connections under one lock. The second closure extracts the new
+    // connection's number if the hello is accepted.
     let greeted = peer.link(
         connection,
         |contact, active| {
@@ -275,11 +293,13 @@ fn greet_peer(
             connection.close(CloseCode::Crossed, "both nodes dialled, and this one has priority");
             return Err(None);
         }
+        // The hello belongs to a dial that is older than the active connection.
         (HelloOutcome::Late, _) => {
             tracing::debug!(node = %node.id, "{id} is already connected");
             connection.close(CloseCode::Stale, &format!("{id} is already connected"));
             return Err(None);
         }
+        // Another process of the peer has the connection, from the address `active`.
         (HelloOutcome::Taken(active, Refusal::Duplicate), _) => {
             let reason = format!("another process of {id} runs, and is connected from {active}");
             return Err(reject(connection, CloseCode::Duplicate, reason));

@@ -1,4 +1,5 @@
-//! Receives bulk bodies from a peer.
+//! Receives bulk bodies from a peer. A *body* is a large, resumable transfer, such as a snapshot.
+//! The receiver writes it to a *sink*.
 //!
 //! ```text
 //!   sender                      receiver
@@ -136,8 +137,11 @@ enum FinishError {
     ShuttingDown,
 }
 
-/// Finishes a body in a separate task. The sink's contract requires that this completes even if the
-/// connection ends.
+/// Finishes a complete body in a separate task, because `BulkSink::finish` must run to its end even
+/// if the connection is lost.
+///
+/// Until then, the task holds `turn`, the exclusive right to receive this body, and `transfer`, its
+/// entry in the status.
 async fn finish(
     node: &Arc<Node>,
     sink: Box<dyn BulkSink>,

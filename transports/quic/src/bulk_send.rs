@@ -1,4 +1,7 @@
 //! Sends a bulk body in chunks, at a limited rate, from the offset that the receiver requests.
+//!
+//! A *body* is a large, resumable transfer, such as a snapshot. Its *offer* announces it, with a
+//! short *head* that describes it to the receiver.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,7 +43,8 @@ struct Interrupted {
     reason: String,
 }
 
-/// Retries until the transfer has a result, or makes no progress for `bulk_give_up_after`.
+/// Sends the body in `source` to `peer`, and resumes after each interruption. Fails if the receiver
+/// acknowledges no new data for `bulk_give_up_after`.
 pub(crate) async fn send(
     node: &Arc<Node>,
     peer: &Peer,
@@ -75,6 +79,7 @@ pub(crate) async fn send(
             Ok(None) => return Err(BulkError::UnknownPeer(peer.id)),
             Err(_) => Interrupted { reached: false, reason: disconnect_reason(peer) },
         };
+        // `reached` means that the receiver acknowledged new data, which restarts the deadline.
         if interrupted.reached {
             (backoff, reached_at) = (BACKOFF, Instant::now());
         } else if reached_at.elapsed() >= give_up_after {

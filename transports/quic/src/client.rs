@@ -209,11 +209,13 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
         self.tasks.end(notified).await;
     }
 
+    /// Resolves the `host:port` in `address`, and connects to one of its IP addresses.
     async fn find(&self, address: &str) -> Result<ClientLink, ConnectError> {
         let mut found = lookup(address).await.map_err(|error| ConnectError::Address {
             address: address.into(),
             problem: error.to_string(),
         })?;
+        // Try IPv4 first. The other addresses are dialled if the first fails or is slow.
         found.sort_by_key(SocketAddr::is_ipv6);
         dial_any(&found, &|at| self.dial(address, at)).await
     }

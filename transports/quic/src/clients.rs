@@ -60,6 +60,7 @@ impl ConnectedClients {
         }
         let held =
             self.present.iter().map(|(number, connected)| (*number, connected.name.as_str()));
+        // Evict only from a client that has at least two connections more than the newcomer.
         let displaced = oldest_of_largest_holder(held, name)
             .and_then(|number| self.present.remove(&number))
             .ok_or(ClientsFull { node, max })?;

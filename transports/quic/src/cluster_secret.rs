@@ -1,4 +1,7 @@
 //! The secret of a cluster, with which each node issues its own TLS certificate.
+//!
+//! The secret is a text with PEM blocks and labelled lines. The lines list the *founders*, which
+//! are the nodes that create the cluster, and the clients that are its first administrators.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
@@ -16,6 +19,7 @@ use crate::{CredentialError, Identity, Secret, Subject, certificate, files, pem}
 // The text of a secret is stored, so these labels must not change.
 const FOUNDERS: &str = "founders:";
 const FOUND_UNTIL: &str = "found-until:";
+/// The label of the line that names the administrators.
 const ADMIN: &str = "admin:";
 /// A suffix for the list of founders in a secret that names an administrator. It makes release
 /// 0.1.5 refuse the secret. That release would otherwise ignore the administrator, and give all
@@ -115,6 +119,7 @@ impl ClusterSecret {
         let (admin, text) = (Self::admin_in(text), &tidy(text));
         let mut secret = Self { admin, ..Self::parse_keys(text)? };
         let founders = value(text, FOUNDERS).unwrap_or_default();
+        // Strip the suffix that exists only to make older releases refuse this secret.
         let founders = founders.trim_end_matches(NEEDS_RELEASE.trim()).split(',').map(str::trim);
         secret.founders = founders.filter(|it| !it.is_empty()).map(Into::into).collect();
         check_founders(&secret.founders)?;
@@ -124,14 +129,20 @@ impl ClusterSecret {
         Ok(secret)
     }
 
+    /// Reads the PEM blocks of a secret: the trusted authorities, and the key and certificates of
+    /// the issuer that signs node certificates. Leaves the founders and administrators empty.
     fn parse_keys(text: &str) -> Result<Self, CredentialError> {
         let (mut chain_pem, mut authority_pem, mut cluster) = (String::new(), String::new(), None);
         let blocks = text.split_inclusive(END).filter_map(|it| Some(&it[it.find(BEGIN)?..]));
         let (mut keys, mut link_pem) = (BTreeSet::new(), String::new());
         for block in blocks {
             let der = pem::certificates(block).map_err(invalid)?.swap_remove(0);
+            // The id of the cluster if this is an issuer's certificate, and `None` for an
+            // authority.
             let issues_for = certificate::issues_nodes_of(&der);
             cluster = cluster.or(issues_for);
+            // A further certificate for a known authority key, such as a cross-signed one, is a
+            // link that nodes present after their chain.
             if issues_for.is_none() && !keys.insert(certificate::key_id(&der).map_err(invalid)?) {
                 link_pem += &format!("{block}\n");
             }
@@ -153,6 +164,7 @@ impl ClusterSecret {
             found_until,
             admin,
         };
+        // Issue a throwaway certificate, to check that the parts match and have not expired.
         secret.identity(NodeId::new(1), &[], Validity::days(1)).map_err(invalid)?;
         Ok(secret)
     }
@@ -241,15 +253,18 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
+/// Returns the text of a secret with the indentation and line breaks of a bad paste repaired.
 fn tidy(text: &Secret) -> String {
     // The trailing space distinguishes the label from a founder's address such as `admin:7410`.
     pem::tidy(text.expose(), &[FOUNDERS, FOUND_UNTIL, "admin: "])
 }
 
+/// Returns the rest of the first line that starts with `label`.
 fn value<'a>(text: &'a str, label: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(label)).map(str::trim)
 }
 
+/// Checks that the founders are distinct `HOST:PORT` addresses that fit in a comma-separated list.
 fn check_founders(founders: &[String]) -> Result<(), CredentialError> {
     let is_plain = |it: &str| it.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
     for (at, founder) in founders.iter().enumerate() {

@@ -1,4 +1,6 @@
-//! Selects the active connection between two nodes, without sockets or clocks.
+//! Selects the active connection between two nodes, without sockets or clocks. A *hello* is the
+//! first message on a connection. It names the sender's *incarnation*, which identifies one run of
+//! its process, and the number of its latest dial, the *attempt*.
 //!
 //! Both nodes dial, so that either finds the other after a restart. Two connections may therefore
 //! open concurrently. These rules make both ends select the same one:
@@ -33,7 +35,9 @@ pub(crate) struct Contact {
     attempt: u64,
     /// How often this node has dialled the peer.
     dials: u64,
+    /// This node's dial in flight, if any.
     dialling: Option<Dial>,
+    /// The active connection, if any.
     linked: Option<Linked>,
     /// The number of connections established so far.
     generation: u64,
@@ -71,11 +75,15 @@ struct Dial {
 /// The active connection.
 #[derive(Clone, Copy, Debug)]
 struct Linked {
+    /// The number of this connection among all connections to the peer, from 1.
     generation: u64,
+    /// Identifies the peer's process at the other end.
     incarnation: u64,
     /// The number of the peer's last dial when the connection was made.
     attempt: u64,
+    /// When the connection was established.
     since: Duration,
+    /// A second process of the peer that has dialled meanwhile, and was refused.
     rival: Option<Rival>,
 }
 
@@ -84,6 +92,7 @@ struct Linked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rival {
     incarnation: u64,
+    /// The address from which the rival first dialled.
     pub(crate) from: SocketAddr,
     /// When the rival's first hello arrived.
     first: Duration,
@@ -92,6 +101,7 @@ pub(crate) struct Rival {
     /// [`Active::arrived`] at the rival's previous hello. If the counter grows, the connected
     /// process is alive. `None` at first, while data sent before a crash may still be in flight.
     arrived: Option<u64>,
+    /// The answer that the rival gets, which says whether the connected process is known to run.
     pub(crate) refusal: Refusal,
 }
 
@@ -100,11 +110,14 @@ impl Rival {
     /// process has proved to be alive.
     fn refuse(&mut self, now: Duration, active: Active, limits: &Limits) {
         let waited = now.saturating_sub(self.first);
-        // The connection of a crashed process would have timed out by now.
+        // The connected process is alive if data still arrives from it, or if its connection has
+        // outlasted the idle timeout. Two keep-alive intervals are added as a margin.
         let has_lasted = waited > limits.idle_timeout + 2 * limits.keep_alive;
         if has_lasted || self.arrived.is_some_and(|before| active.arrived > before) {
             self.refusal = Refusal::Duplicate;
         }
+        // Sample the counter only after a short wait, so that packets sent just before a crash do
+        // not count as a sign of life.
         if waited >= limits.keep_alive / 4 {
             self.arrived = Some(active.arrived);
         }
@@ -193,7 +206,8 @@ impl Contact {
         self.refused = refusal.filter(|_| !self.is_linked());
     }
 
-    /// Handles the hello of an incoming connection.
+    /// Decides whether an incoming connection from the address `from`, with the hello `theirs`,
+    /// becomes the active one, and records it if so. `active` describes the present connection.
     pub(crate) fn greeted(
         &mut self,
         now: Duration,
@@ -204,6 +218,8 @@ impl Contact {
     ) -> HelloOutcome {
         let peer = self.peer;
         if let Some(linked) = &mut self.linked {
+            // Another process of the peer dials. Refuse it, unless it has the connection's own
+            // address, which means that the peer has restarted in place.
             if theirs.incarnation != linked.incarnation
                 && let Some(active) = active.filter(|active| active.from != from)
             {
@@ -215,6 +231,8 @@ impl Contact {
                 rival.refuse(now, active, limits);
                 return HelloOutcome::Taken(active.from, rival.refusal);
             }
+            // The same process began this dial before the active connection existed, so it is
+            // stale.
             if theirs.incarnation == linked.incarnation && theirs.attempt <= linked.attempt {
                 return HelloOutcome::Late;
             }
@@ -222,6 +240,7 @@ impl Contact {
             && self.me < peer
             && now.saturating_sub(since) < CROSSING
         {
+            // Both nodes dial at once, and this node's dial wins because its id is lower.
             return HelloOutcome::Crossed;
         }
         self.dialling = None;
@@ -260,6 +279,7 @@ impl Contact {
         self.linked?.rival
     }
 
+    /// Records a new active connection to the sender of `theirs`, and returns its number.
     fn link(&mut self, now: Duration, theirs: &Hello) -> u64 {
         self.generation += 1;
         self.refused = None;

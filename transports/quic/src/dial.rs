@@ -1,4 +1,8 @@
 //! Keeps a peer connected by redialling with exponential backoff.
+//!
+//! After the TLS handshake, both ends exchange a *hello* that identifies their process. Both nodes
+//! dial each other, so a dial can lose to the peer's. A peer also refuses a dial while it is
+//! connected to another process with this node's id, such as a clone or one that has just crashed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +45,7 @@ enum Failure {
 pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
     let mut backoff = Backoff::new(node.limits.backoff_min, node.limits.backoff_max);
     while !peer.is_removed() {
+        // A process that is known to be a duplicate stops dialling. Publish the reason and end.
         if let Some(reason) = duplicates::reason_not_to_dial(&node, &peer) {
             peer.refused(reason);
             return node.changed();
@@ -58,6 +63,7 @@ pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
         };
         let mut pause_max = Duration::MAX;
         match ended {
+            // Only a connection that has lasted resets the backoff, so a flapping one slows down.
             Ok(()) if began.elapsed() >= BACKOFF_RESET_AFTER => backoff.reset(),
             Err(Failure::Because(reason)) => {
                 peer.failed(reason);
@@ -79,18 +85,21 @@ pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
     }
 }
 
-/// Dials once, and serves the resulting connection until it ends.
+/// Dials once, and serves the resulting connection until it ends. `attempt` numbers the dial.
 async fn dial_and_serve(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<(), Failure> {
     let within = node.limits.handshake_timeout;
     let dialled = tokio::select! {
         dialled = tokio::time::timeout(within, dial(node, peer, attempt)) => {
             dialled.unwrap_or_else(|_| Err(Failure::Because(silence(node, peer))))
         }
+        // The peer's own dial has connected first.
         () = overtaken(peer) => Err(Failure::Overtaken),
     };
     let refusal = if let Err(Failure::Taken(refusal, _)) = dialled { Some(refusal) } else { None };
     peer.contact(|contact| contact.end_dial(attempt, refusal));
     if let Some(refusal) = refusal {
+        // The peer is connected to another process of this node. Only one of the two may vote, so
+        // this one may have to close its new connections to the other peers.
         duplicates::give_way(node, peer, refusal);
     }
     serve(node, peer, dialled?).await;
@@ -119,7 +128,10 @@ async fn overtaken(peer: &Peer) {
         .await;
 }
 
+/// Connects to `peer`, checks its TLS identity, exchanges hellos, and makes the connection the
+/// active one. `attempt` is the number of this dial, by which the peer detects a stale hello.
 async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Link>, Failure> {
+    // The count of failed dials rotates through the IP addresses of the peer's name.
     let (address, failed) = peer.next_address();
     let because = |reason: String| Failure::Because(reason);
     let endpoint = node.endpoint().ok_or_else(|| because("this node is shutting down".into()))?;
@@ -139,6 +151,7 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
     let expected = Subject::node(node.cluster, peer.id);
     if certified.subject != expected {
         let found = certified.subject.short_name();
+        // Nodes that share a secret exchange their addresses, so they correct this themselves.
         let advice = match node.introductions() {
             Some(_) => "the nodes settle that by themselves",
             None => "check the table of peers",
@@ -147,6 +160,7 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
         connection.close(CloseCode::Greeting, &reason);
         return Err(because(reason));
     }
+    // Classifies a failed hello exchange. The peer's close code says why it has refused.
     let failed = |error: StreamError| match error {
         StreamError::Lost(error) if is_closed_with(&error, CloseCode::Crossed) => Failure::Crossed,
         StreamError::Lost(error) if is_closed_with(&error, CloseCode::Taken) => {
@@ -166,6 +180,7 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
         connection.close(CloseCode::Crossed, "both nodes dialled; the other dial won");
         Failure::Overtaken
     };
+    // Send no hello if an incoming connection has won during the handshake.
     if !peer.contact(|contact| contact.begin_hello(node.now(), attempt)) {
         return Err(give_way());
     }
@@ -181,8 +196,10 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
         connection.close(CloseCode::Superseded, &reason);
         return Err(Failure::TakenElsewhere(reason));
     }
+    // Make this connection the active one, unless another has won meanwhile.
     let answered = |contact: &mut Contact, _| contact.answered(node.now(), attempt, &theirs);
     let generation = peer.link(&connection, answered, |number| *number).ok_or_else(give_way)?;
+    // Let the peer open its streams. Until now it could send only its hello.
     connection.admit(Remote::Peer, &node.limits);
     Ok(Arc::new(Link {
         connection,

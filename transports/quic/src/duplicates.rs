@@ -18,7 +18,10 @@ use crate::node::Node;
 use crate::peer::Peer;
 use crate::protocol::CloseCode;
 
-/// Returns why this process must not connect to `peer` now.
+/// Returns why this process must not connect to `peer` now, or `None` if it may.
+///
+/// It must not if it is a known duplicate, or if a different, trusted peer has refused it in favour
+/// of another process of this node.
 pub(crate) fn reason_to_wait(node: &Node, peer: &Peer) -> Option<String> {
     if let Some(witness) = node.duplicate_at.get() {
         return Some(stays_away(node, *witness));
@@ -43,6 +46,7 @@ pub(crate) fn give_way(node: &Node, peer: &Peer, refusal: Refusal) {
     if !node.trusts_peers() {
         return;
     }
+    // Connections made since then may have raced with the refused dial.
     let (peers, since) = (node.peers(), node.now().saturating_sub(node.limits.handshake_timeout));
     // A process that is still connected to other peers may be the original, so do not mark it as
     // the duplicate.
@@ -55,10 +59,13 @@ pub(crate) fn give_way(node: &Node, peer: &Peer, refusal: Refusal) {
     }
 }
 
+/// The message for a process that `peer` refuses for now, in favour of another one of this node.
 fn waits(node: &Node, peer: NodeId) -> String {
     format!("{peer} is connected to another process of {}, so this one waits", node.id)
 }
 
+/// The message for a known duplicate, which stays disconnected until it restarts. `witness` is the
+/// peer that has seen the other process alive.
 fn stays_away(node: &Node, witness: NodeId) -> String {
     format!("{witness} has seen another process of {} run, so this one waits for good", node.id)
 }
@@ -70,9 +77,12 @@ pub(crate) fn describe(node: &Node) -> Option<String> {
     }
     node.peers().into_values().find_map(|peer| {
         let (id, (refused, rival)) = (peer.id, peer.contact(|it| (it.refused(), it.rival())));
+        // The peer has refused this process, because another live process of this node is
+        // connected.
         if refused == Some(Refusal::Duplicate) {
             return Some(waits(node, id));
         }
+        // Or this node refuses a second process of the peer. Report that while it keeps dialling.
         let rival = rival.filter(|rival| rival.refusal == Refusal::Duplicate)?;
         (node.now() < rival.last + node.limits.idle_timeout)
             .then(|| format!("a second process of {id} dials from {}, and is refused", rival.from))

@@ -50,8 +50,10 @@ fn open(path: &Path) -> Result<File, CredentialError> {
     })
 }
 
+/// Reads the open `file` as UTF-8 text of at most `FILE_BYTES_MAX`. `path` is only for errors.
 fn read(path: &Path, file: &File) -> Result<String, CredentialError> {
     let mut text = String::new();
+    // Read one byte more than the limit, to detect a file that exceeds it.
     let read = file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
     let bytes = read.map_err(|error| match error.kind() {
         ErrorKind::InvalidData => CredentialError::in_file(

@@ -1,5 +1,7 @@
 //! Lets one port accept clients of an external authority, whose names the operator maps to
 //! principals.
+//!
+//! A *principal* is the name by which the cluster's access rules know a client.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,7 +31,8 @@ pub struct ForeignAuthorities {
 }
 
 impl ForeignAuthorities {
-    /// Reads the authorities in a PEM file.
+    /// Reads the authorities in a PEM file. `principals` maps the common name in a client's
+    /// certificate to its principal.
     ///
     /// # Errors
     ///
@@ -43,6 +46,7 @@ impl ForeignAuthorities {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut verifiers = Vec::new();
         let listed = pem::certificates(&files::read_public(file)?).map_err(|it| unusable(&it))?;
+        // One verifier for each authority, so that a check knows which one has signed a client.
         for der in listed.iter().cloned() {
             let (id, mut roots) =
                 (certificate::key_id(&der).map_err(|it| unusable(&it))?, RootCertStore::empty());
@@ -57,6 +61,7 @@ impl ForeignAuthorities {
             let is_marked = certificate::parse(der).is_ok_and(|it| it.is_ca());
             let is_client =
                 certificate::exact_common_name(der).is_some_and(|it| principals.contains_key(&it));
+            // Before X.509 version 3, a certificate had no extension to mark it as an authority.
             (is_marked || certificate::is_before_version_3(der)) && !is_client
         };
         let listed = listed.iter().map(|der| (der.clone(), may_issue(der))).collect();
@@ -77,15 +82,18 @@ impl ForeignAuthorities {
         // subjects into a certificate.
         info.subject = certificate::exact_common_name(first)
             .and_then(|name| Subject::client(node.cluster(), self.principals.get(&name)?).ok());
+        // `is_allowed` takes the id of a key. No key in the client's chain may be revoked.
         let is_allowed = |id: &String| !is_revoked_for_clients(id, node.revoked());
         let is_unrevoked = !info.is_revoked(node.revoked())
             && others.iter().all(|der| certificate::key_id(der).is_ok_and(|id| is_allowed(&id)));
+        // Try each authority. If none accepts the client, return the last reason for a refusal.
         let mut reason = None;
         for ((id, verifier), (listed, may_issue)) in self.verifiers.iter().zip(&self.listed) {
             // `openssl req -x509` marks a self-signed certificate as an authority, which the
             // verifier rejects for a client. Accept it if exactly this certificate is listed.
             let verified = match verifier.verify_client_cert(first, others, UnixTime::now()) {
                 Err(error) if is_authority_as_client(&error) && listed == first => Ok(()),
+                // The signature is valid, but the signer may only authenticate itself.
                 Ok(_) if !may_issue && listed != first => {
                     reason = Some(Distrust::ForeignMayNotIssue { issuer: info.issuer.clone() });
                     continue;

@@ -1,4 +1,7 @@
 //! The hello exchange, which both ends complete before they count as connected.
+//!
+//! A *hello* is the first message after the TLS handshake. It names the sender and its protocol
+//! version.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -15,7 +18,8 @@ use crate::protocol::{Connection, SendStream};
 /// The version of the stream protocol. The ALPN version separately defines the hello format.
 pub(crate) const PROTOCOL: u32 = 1;
 
-/// Why a well-formed hello is refused.
+/// Why a well-formed hello is refused. `who` is its sender, `said` is what the hello claims, and
+/// `certified` is what the sender's TLS certificate proves.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HelloError {
     #[error(
@@ -27,6 +31,7 @@ pub(crate) enum HelloError {
     Cluster { who: String, said: ClusterId, certified: ClusterId },
     #[error("the certificate belongs to {certified}, but the hello names {said}")]
     Name { certified: String, said: String },
+    /// The sender `node` meant to reach the node `to`, but has reached this node, `me`.
     #[error("{node} tried to reach {to}, but this is {me}; check its table of peers")]
     Receiver { node: NodeId, to: NodeId, me: NodeId },
 }
@@ -73,7 +78,8 @@ impl Hello {
         })
     }
 
-    /// Checks a hello that `me` received from the authenticated `node`.
+    /// Checks a hello that this node, `me`, has received. It must have this protocol version, be
+    /// addressed to `me`, and name the `cluster` and `node` of the sender's TLS certificate.
     pub(crate) fn check(
         &self,
         cluster: ClusterId,

@@ -28,14 +28,17 @@ pub struct IntroductionError(pub(crate) Unanswered);
 pub(crate) enum Unanswered {
     #[error("this node is shutting down")]
     ShuttingDown,
+    /// The address does not resolve to one that this node can dial.
     #[error("{address} {cause}")]
     Address { address: String, cause: AddressError },
+    /// The connection failed, or the other end closed it, for example to refuse the introduction.
     #[error("{}", explain::lost(.address, .cause))]
     Lost { address: String, cause: ConnectionError },
     #[error("{address} sent no valid answer: {cause}")]
     Invalid { address: String, cause: StreamError },
     #[error("the node at {address} runs without the cluster's secret")]
     NoSecret { address: String },
+    /// No answer came in time. `advice` names the likely cause, or what to check.
     #[error("{address} does not answer within {within:?}; {advice}")]
     TimedOut { address: String, within: Duration, advice: &'static str },
 }
@@ -60,6 +63,7 @@ pub(crate) async fn introduce(
     let lost = |cause| Unanswered::Lost { address: address.into(), cause };
     let connection = endpoint.connect(at).await.map_err(lost)?;
     let (message, stall_timeout) = (frame(Kind::Introduction, message), node.limits.stall_timeout);
+    // Send the message only if the other end has proved that it has the secret.
     let answer =
         match has_secret(node, &*connection) {
             true => greet(&connection, message, Kind::Introduction, stall_timeout).await.map_err(

@@ -1,4 +1,7 @@
 //! The handler for the introductions that reach a node.
+//!
+//! An *introduction* is one message, with its answer, between two nodes that have the cluster's
+//! shared secret. They need not be peers yet, so a new node can use it to ask to join.
 
 use std::fmt::Debug;
 

@@ -191,6 +191,7 @@ impl Limits {
                 max: BULK_CHUNK_BYTES_MAX,
             });
         }
+        // These two set how many streams the other end may open on one connection.
         for (name, value) in [
             ("bulk_transfers_max", self.bulk_transfers_max),
             ("client_lanes_max", self.client_lanes_max),

@@ -27,10 +27,12 @@ const NAMES_MAX: usize = 1024;
 /// Why a `host:port` cannot be dialled. The message is a phrase to append to the address.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum AddressError {
+    /// The lookup failed. The `Arc` lets all waiting dials share the error.
     #[error("cannot be found: {0}; write it as host:port")]
     Lookup(Arc<io::Error>),
     #[error("has no address; check the name")]
     Empty,
+    /// The name has no address of the IP version of `local`, the address that this node listens on.
     #[error(
         "has no {} address, and this node listens on {local}; listen on [::] to reach both",
         if .local.is_ipv4() { "IPv4" } else { "IPv6" }
@@ -38,11 +40,15 @@ pub(crate) enum AddressError {
     OtherFamily { local: SocketAddr },
 }
 
+/// The result of looking up one `host:port`.
 type Answer = Result<Vec<SocketAddr>, AddressError>;
 
+/// What is cached about one `host:port`.
 #[derive(Default)]
 struct Name {
+    /// The answer that dials use, or `None` before the first lookup has ended.
     last: Option<Answer>,
+    /// Whether a lookup is in flight.
     is_asked: bool,
 }
 

@@ -1,4 +1,6 @@
 //! The network state of one incarnation of a node.
+//!
+//! An *incarnation* is one run of the node's process, from its start to its exit.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,20 +31,26 @@ use crate::{Identity, Limits};
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) cluster: ClusterId,
+    /// Identifies this run of the process to the peers. It increases with each start.
     pub(crate) incarnation: u64,
     pub(crate) limits: Limits,
     pub(crate) listens_on: SocketAddr,
+    /// What an operator should check if a peer has never answered. It depends on the protocol.
     pub(crate) silence_advice: &'static str,
+    /// Ensures that only one task at a time receives a given bulk transfer, such as a snapshot.
     pub(crate) body_locks: BodyLocks,
     runtime: Handle,
+    /// The tasks that the QUIC or TCP endpoint spawns.
     endpoint_tasks: Arc<TaskSet>,
     /// The origin of the times passed to the sans-IO components.
     start: Instant,
+    /// The current TLS certificate and trusted authorities, which a reload replaces.
     identity: watch::Sender<Arc<Identity>>,
     /// The dial counter. It is shared by all peers, so it survives removing and re-adding a peer.
     dials: AtomicU64,
     // Read for each message, written when the membership changes.
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
+    /// Set when the node begins to close.
     closed: watch::Sender<bool>,
     /// A copy of `closed` that is cheap to check for each message.
     is_closed: AtomicBool,
@@ -60,9 +68,12 @@ pub(crate) struct Node {
     changed: Notify,
     // These locks are held briefly, never across an await, and never two at a time.
     running: Mutex<Running>,
+    /// Limits the incoming handshakes, in total and for each address.
     admission: Mutex<Admission>,
+    /// The connections that this node has recently refused, for the status and the log.
     refusals: Mutex<Refusals>,
     connected_clients: Mutex<ConnectedClients>,
+    /// The bulk transfers in progress, for the status.
     transfers: Mutex<Vec<Arc<TransferProgress>>>,
 }
 
@@ -336,6 +347,8 @@ impl Node {
         self.transfers.lock()
     }
 
+    /// Assumes from now on that no peer is Byzantine, so that a single peer's report of another
+    /// process of this node is believed.
     pub(crate) fn trust_peers(&self) {
         self.trusts_peers.store(true, Ordering::Relaxed);
     }

@@ -1,4 +1,7 @@
 //! The local state for one peer.
+//!
+//! The peer's *contact* is the I/O-free state that decides which connection to it is the active
+//! one. A *generation* is the number of a connection among all connections to this peer.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -165,10 +168,12 @@ impl Peer {
         ask(&mut self.state.lock().hint_limit)
     }
 
-    /// Runs `ask` like [`contact`](Self::contact), and may make `connection` the active one.
+    /// Lets `ask` decide whether `connection` becomes the active one, and returns its result. The
+    /// decision and the switch happen under one lock.
     ///
-    /// `ask` also gets the state of the current connection. If `number` extracts a generation from
-    /// its result, `connection` becomes active and the previous connection is closed.
+    /// `ask` gets the [`contact`](Self::contact) and the state of the current connection. `number`
+    /// extracts the new generation from its result, or `None` if `connection` was refused. If it
+    /// was accepted, the previous connection is closed.
     pub(crate) fn link<T>(
         &self,
         connection: &Arc<dyn Connection>,
@@ -222,7 +227,8 @@ impl Peer {
         self.refused(reason);
     }
 
-    /// Records a dial that has reached the peer, but has led to no connection.
+    /// Publishes `reason` as why the peer is not connected, and discards the backlog of messages
+    /// for it. Unlike `failed`, this keeps the address for the next dial.
     pub(crate) fn refused(&self, reason: String) {
         let state = self.state.lock();
         // Do not overwrite the state of a connection that was established in the meantime.

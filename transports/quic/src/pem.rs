@@ -34,6 +34,7 @@ pub(crate) fn tidy(text: &str, labels: &[&str]) -> String {
         .collect()
 }
 
+/// Parses the first private key in `text`. The error names a common mistake if it recognises one.
 pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
     PrivateKeyDer::from_pem_slice(tidy(text, &[]).as_bytes()).map_err(|error| match error {
         _ if text.contains("ENCRYPTED") => {
@@ -47,7 +48,8 @@ pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
     })
 }
 
-/// Pairs a key with its certificate, which is the first of `chain`.
+/// Pairs a key with its certificate, which must be the first of the non-empty `chain`. The error
+/// says why they do not match, and how to fix that.
 pub(crate) fn pair(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

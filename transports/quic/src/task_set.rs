@@ -22,6 +22,7 @@ impl TaskSet {
         self.spawn_on(task, &Handle::current());
     }
 
+    /// Like `spawn`, but on the runtime `on`, so that it also works from a thread outside of it.
     pub(crate) fn spawn_on(&self, task: impl Future<Output = ()> + Send + 'static, on: &Handle) {
         self.tracker.spawn_on(self.stop.clone().run_until_cancelled_owned(task), on);
     }

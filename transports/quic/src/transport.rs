@@ -188,10 +188,11 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         configured.remove(&id);
     }
 
-    /// Declares that no peer is Byzantine, so that one peer's report of a duplicate is believed.
+    /// Declares that no peer is Byzantine, so that a single peer is believed when it reports a
+    /// second process with this node's id, such as a clone.
     ///
-    /// While a peer is connected to another process of this node, this process then makes no new
-    /// connection to the other peers either.
+    /// While that peer is connected to the other process, this process makes no new connection to
+    /// any peer. That keeps the two processes from both voting under one id.
     pub fn trust_peers(&self) {
         self.node.trust_peers();
     }
@@ -296,6 +297,7 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     ) -> Result<Bytes, IntroductionError> {
         let introduced = introduce::introduce(&self.node, address, message);
         let answer = tokio::time::timeout(within, introduced).await.unwrap_or_else(|_| {
+            // Blame the name server if it has not answered. Otherwise give the protocol's advice.
             let advice = crate::names::delay(address).unwrap_or(self.node.silence_advice);
             Err(Unanswered::TimedOut { address: address.into(), within, advice })
         });

@@ -1,10 +1,16 @@
 //! Why a TLS certificate is not trusted.
+//!
+//! An *authority* is a CA that the node trusts. The *secret* is an intermediate CA key that all
+//! nodes of a cluster share to issue their own certificates. A *foreign* authority is one outside
+//! of the cluster, which only the etcd port trusts.
 
 use quorate_replicator::ClusterId;
 
 use crate::certificate::printable;
 use crate::credential_error::CredentialError;
 
+/// The advice for an expired certificate. A card is the file of public keys with which one
+/// organisation of a consortium requests its certificates.
 const RENEWAL: &str = "issue a new one (`quorate certs renew`, or for a card `init-node --again`)";
 
 /// Why the TLS certificate of a remote end is not trusted. The message suggests a fix.
@@ -13,12 +19,16 @@ const RENEWAL: &str = "issue a new one (`quorate certs renew`, or for a card `in
 pub struct TrustError(pub(crate) Distrust);
 
 /// The causes of a [`TrustError`]. `whose` names the certificate, as in "n2's certificate".
+/// `authorities` lists the names of the trusted CAs. `ago_s` and `ahead_s` are in seconds.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Distrust {
+    /// The chain to check is empty.
     #[error("there is no certificate")]
     EmptyChain,
+    /// The remote end sent no certificate in the TLS handshake.
     #[error("it presented no certificate")]
     NonePresented,
+    /// The certificate is malformed, or lacks a required name or key usage.
     #[error(transparent)]
     Credential(#[from] CredentialError),
 

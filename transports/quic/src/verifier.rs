@@ -1,4 +1,6 @@
-//! Verifies that a TLS certificate belongs to this cluster, and explains rejections.
+//! Verifies that a TLS certificate belongs to this cluster, and explains rejections. A *pinned*
+//! authority is a configured CA. A *node issuer* is the intermediate CA in the secret that nodes
+//! share.
 //!
 //! 1. A pinned authority signed the certificate directly, or for a node, through a node issuer.
 //!    The system's roots are not trusted.
@@ -143,11 +145,12 @@ impl PeerVerifier {
         })
     }
 
-    /// Finds a valid path from the certificate to an authority. `signed` verifies one path, but
-    /// ignores the authority's expiry.
+    /// Finds a valid path from the certificate `der` to a trusted authority. `signed` verifies the
+    /// signatures of one path, given its authority and intermediates.
     ///
-    /// It also ignores the constraints in the authority's own certificate, and would accept a chain
-    /// of any length. It therefore gets no intermediate, or one node issuer.
+    /// `signed` ignores the authority's expiry and constraints, and would accept a chain of any
+    /// length. This function therefore passes it at most one intermediate, a node issuer of this
+    /// cluster, and checks the rest with `check_path`.
     fn check_chain(
         &self,
         der: &[u8],
@@ -160,6 +163,7 @@ impl PeerVerifier {
             |it: &&CertificateDer<'_>| certificate::issues_nodes_of(it) == Some(self.cluster);
         let issuers = intermediates.iter().filter(is_ours).map(std::slice::from_ref);
         let mut problem = None;
+        // Try the direct path first, and then the path through each node issuer.
         for through in std::iter::once(&[][..]).chain(issuers) {
             for authority in &self.authorities {
                 let checked = match signed(authority, through) {
@@ -181,6 +185,7 @@ impl PeerVerifier {
                 }
             }
         }
+        // If no authority knows the issuer, check whether the chain comes from some other secret.
         let secret = intermediates.first().and_then(|it| certificate::issues_nodes_of(it));
         Err(problem.unwrap_or_else(|| match secret {
             Some(theirs) if theirs != self.cluster => {
@@ -191,7 +196,8 @@ impl PeerVerifier {
         }))
     }
 
-    /// Checks what a path with valid signatures may still lack.
+    /// Checks a path whose signatures are valid: the authority has not expired, no key is revoked,
+    /// and a node issuer has signed only a node. `issuer` is the node issuer in the path, if any.
     fn check_path(
         &self,
         der: &[u8],
@@ -226,12 +232,15 @@ impl PeerVerifier {
         if self.revoked.contains(&authority.key_id) {
             return Err(Distrust::AuthorityRevoked { whose: whose(der), authority: name.clone() });
         }
+        // The trust lasts until the authority or the issuer expires. A certificate is still valid
+        // during its last second, hence the `+ 1`.
         let of_issuer = issuer.and_then(|issuer| last_second(issuer).ok()).unwrap_or(u64::MAX);
         let left = authority.not_after.min(of_issuer).saturating_sub(now);
         Ok(Trust { left: Duration::from_secs(left + 1), is_from_secret })
     }
 
     /// Checks the cluster, role and key usage, which chain verification does not guarantee.
+    /// `dialled` is true if this end has dialled, so that `der` is the server's certificate.
     fn check_subject(&self, der: &[u8], dialled: bool) -> Result<(), Distrust> {
         let Certified { subject, server, client, .. } = Certified::read(der)?;
         let name = subject.short_name();
@@ -253,7 +262,7 @@ impl PeerVerifier {
         Ok(())
     }
 
-    /// Finds the cause of a certificate error.
+    /// Translates the TLS library's `error` about the certificate `der` into a cause with advice.
     pub(crate) fn explain(&self, der: &[u8], error: &Error) -> Distrust {
         let whose = whose(der);
         let issuer =
@@ -297,6 +306,8 @@ impl PeerVerifier {
         names.collect::<Vec<_>>().join(" or ")
     }
 
+    /// Completes a handshake's check: if `chain` was trusted, checks the certificate's subject.
+    /// `dialled` is true if the certificate is that of a server which this end has dialled.
     fn verify(
         &self,
         certificate: &CertificateDer<'_>,
@@ -320,12 +331,16 @@ pub(crate) fn is_authority_as_client(error: &Error) -> bool {
 /// TLS libraries have no message for most of their errors.
 fn in_words(cause: &dyn fmt::Debug) -> String {
     let name = format!("{cause:?}");
+    // Keep only the variant's name, without its fields.
     let letters = name.chars().take_while(char::is_ascii_alphanumeric);
     let spaced =
         letters.flat_map(|it| it.is_ascii_uppercase().then_some(' ').into_iter().chain([it]));
+    // rustls appends `Context` to variants that carry details, such as `ExpiredContext`.
     spaced.collect::<String>().trim().trim_end_matches(" Context").to_lowercase()
 }
 
+/// Wraps `reason` in the error with which a verifier fails the handshake. The text is sanitised,
+/// because it may quote names that the remote end has chosen.
 pub(crate) fn rejection(reason: impl fmt::Display) -> Error {
     let reason = RejectReason(certificate::printable(&reason.to_string()));
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))

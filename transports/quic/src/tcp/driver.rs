@@ -1,4 +1,6 @@
 //! The task of a connection, which moves bytes between its multiplexer and its socket.
+//!
+//! The *multiplexer* (`mux`) carries many streams over the one TLS socket, and does no I/O itself.
 
 use std::future::poll_fn;
 use std::io;
@@ -38,6 +40,8 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
+    /// Creates the task's state for a socket whose TLS handshake is complete. `shared` holds the
+    /// multiplexer. The connection does not time out before `grace_ends`.
     pub(crate) fn new(
         shared: Arc<Shared>,
         tls: TlsStream<Socket>,
@@ -72,13 +76,16 @@ impl Driver {
                 let reason = reason.ok().and_then(|reason| reason.clone()).unwrap_or_default();
                 shared.with(|mux| mux.close(CloseCode::Closed as u32, &reason));
             }
+            // The multiplexer has been closed, by either end.
             _ = shared.closed() => {}
+            // Moving bytes ends only with an error.
             error = self.exchange() => {
                 shared.with(|mux| mux.end(error.clone()));
                 return Err(error);
             }
         }
-        // The other end learns of a close that it misses from the end of the socket.
+        // Briefly try to send the close frame. If that fails, the other end still sees the socket
+        // end.
         let _ = timeout(LINGER, poll_fn(|context| self.poll_send(context))).await;
         linger(&mut self.tls).await;
         Ok(())

@@ -1,4 +1,7 @@
 //! Accepts and dials TCP connections, and runs their TLS handshakes.
+//!
+//! Each connection has a *multiplexer*, which carries many streams over its socket, and a *driver*,
+//! the task that moves the bytes between the two.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,8 +44,8 @@ const REDIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// For this long after a connection of a client has timed out, its new connections do not time out.
 ///
-/// The client's own upload may have caused the timeout, by filling the queue of a slow link before
-/// a round trip was measured.
+/// The client's own upload may have caused the timeout: on a slow link, it delays the answers to
+/// pings. A new connection has not measured that delay yet, and would time out in the same way.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The protocol TLS 1.3 over TCP.
@@ -236,14 +239,17 @@ impl Connector {
         self.tls.lock().clone()
     }
 
-    /// Starts the driver of a connection whose handshake is complete.
+    /// Starts the driver of a connection whose handshake is complete. `to` is the remote address,
+    /// and `side` says whether this end has dialled or accepted.
     fn start(&self, mut tls: TlsStream<Socket>, to: SocketAddr, side: Side) -> Arc<dyn Connection> {
         let (socket, session) = tls.get_mut();
+        // Lift the limit on the bytes that the other end could send during the handshake.
         socket.reader_mut().set_limit(u64::MAX);
         let certificates = session.peer_certificates().unwrap_or_default().to_vec();
         let mut mux = Mux::new(side);
         if side == Side::Dialler {
-            // A client admits nobody, but needs the window for its lanes.
+            // Set the flow-control window now, because a client never calls `admit` later. The
+            // zeros grant the other end no streams of its own.
             mux.admit(0, 0, self.limits.stream_window());
         }
         let shared = Arc::new(Shared::new(mux));
@@ -251,6 +257,8 @@ impl Connector {
         let driver = Driver::new(Arc::clone(&shared), tls, &self.limits, *grace_ends.lock());
         let running = driver.run(self.closing.subscribe());
         self.tasks.spawn(async move {
+            // After a timeout, give the next connections a grace period in which they cannot time
+            // out.
             if running.await == Err(ConnectionError::TimedOut) {
                 *grace_ends.lock() = Instant::now() + grace;
             }

@@ -44,6 +44,7 @@ pub(crate) enum Kind {
 pub(crate) enum Violation {
     #[error("a frame has the unknown kind {number}")]
     UnknownKind { number: u8 },
+    /// The reason in a `Close` frame exceeds the size limit.
     #[error("the reason of a close has {bytes} bytes")]
     LongReason { bytes: u32 },
     /// The frame does not fit the state of its stream.
