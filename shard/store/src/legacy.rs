@@ -2,7 +2,7 @@
 //! comment applies to a given version.
 //!
 //! Nodes no longer propose batches of these versions, but they replay them from old logs and
-//! backups. The replies are part of the history hash, so these rules must not change.
+//! backups. Nodes compare a hash of all replies, so these rules must not change.
 
 /// The access policy operations `EDIT` and `REVOKE` do not exist.
 pub(crate) const fn lacks_policy_edits(protocol: u8) -> bool {
@@ -19,7 +19,8 @@ pub(crate) const fn lacks_types(protocol: u8) -> bool {
     protocol < 4
 }
 
-/// Revisions never jump, so a namespace cannot be removed.
+/// A namespace cannot be removed. That needs revisions that can jump ahead, so that a namespace
+/// which is created again continues above its old revisions.
 pub(crate) const fn lacks_jumps(protocol: u8) -> bool {
     protocol < 4
 }
@@ -29,37 +30,44 @@ pub(crate) const fn charges_renewals_as_writes(protocol: u8) -> bool {
     protocol < 5
 }
 
-/// The operations that record the shape of a type, or handle its effects, do not exist.
+/// Two kinds of operations of replicated types do not exist: those that record a type's shape (its
+/// version, command schema and default value), and those that handle its effects.
 pub(crate) const fn lacks_shapes(protocol: u8) -> bool {
     protocol < 5
 }
 
-/// A type cannot emit an effect.
+/// A replicated type cannot emit an effect: a request for work outside the cluster, such as an
+/// email.
 pub(crate) const fn lacks_effects(protocol: u8) -> bool {
     protocol < 5
 }
 
-/// A value that is stored in the plain MessagePack encoding keeps that encoding when it changes.
+/// A value of a replicated type that is stored in plain MessagePack stays so when it changes. Later
+/// versions convert it to the marked encoding, which also preserves nested options.
 pub(crate) const fn keeps_plain_values(protocol: u8) -> bool {
     protocol < 5
 }
 
-/// The rate and size limits of the access policy also apply to the process that runs effects.
+/// The rate and size limits of the access policy also apply to the runner: the process that carries
+/// out the effects of a replicated type, such as sending emails.
 pub(crate) const fn limits_the_runner(protocol: u8) -> bool {
     protocol < 6
 }
 
-/// The operations that complete or drop a single effect do not exist.
+/// The operations that complete or drop a single effect do not exist. An effect is work outside the
+/// cluster that a replicated type has asked for.
 pub(crate) const fn lacks_effect_completion(protocol: u8) -> bool {
     protocol < 6
 }
 
-/// The id of an effect does not include how often its namespace has moved between groups.
+/// The id of an effect, the external work that a replicated type asks for, does not include how
+/// often its namespace has moved between groups.
 pub(crate) const fn effect_ids_ignore_moves(protocol: u8) -> bool {
     protocol < 6
 }
 
-/// The encoder guesses whether a collection keeps its order, instead of testing it.
+/// The encoder of replicated types guesses whether a collection is a hash table, instead of testing
+/// whether it keeps its order. Hash tables must be sorted, so that all nodes get the same bytes.
 pub(crate) const fn guesses_hash_tables(protocol: u8) -> bool {
     protocol < 6
 }

@@ -1,4 +1,7 @@
 //! The state machine: frames in, answers out.
+//!
+//! A *shard* is one namespace, and the *world* holds all shards of one consensus group. An
+//! *extension* is a service, such as locks, that defines some kinds of operations.
 
 pub(crate) mod guards;
 pub(crate) mod outcome;
@@ -207,20 +210,26 @@ impl ShardMachine {
         }
     }
 
-    /// Applies frames of one shard under one lock.
+    /// Applies `run`, consecutive frames of `batch` for one shard, under one acquisition of the
+    /// shard's lock. Adds one reply per frame to `outcomes`.
     fn apply_run(&mut self, run: &[BatchFrame], batch: &Batch<'_>, outcomes: &mut Outcomes) {
         let name = &run[0].frame.shard;
         let (shard, is_new) = self.shard(name);
+        // Start timing, so that a slow operation can be charged to the client that sent it.
         let mut work = self.start_work();
         let mut state = self.world.write(&shard);
         let from = state.revision + 1;
         for (number, item) in run.iter().enumerate() {
+            // Load the rows of the next few frames into the CPU's cache together.
             if number % PREFETCH_KEYS == 0 {
                 prefetch(&run[number..], &state, &self.core.journal);
             }
+            // The footprint is the size that counts towards limits on several namespaces together.
             let (frame, before) = (&item.frame, footprint(&state));
             let at = (batch.log_time, batch.position(item));
             let is_renewal = |operation: &[u8]| self.extensions.is_renewal(operation);
+            // Check the access rules and limits. Then run either a change of those rules, or an
+            // ordinary operation.
             match self.access.admit(frame, batch.log_time, self.core.protocol, is_renewal) {
                 Ok(admission) if access::is_change(admission.operation) => {
                     self.change_policy(frame, admission, &shard, &mut state, at, outcomes);
@@ -229,6 +238,8 @@ impl ShardMachine {
                 Err(denial) => outcomes.answer(envelope::encode_refusal(&denial.into())),
             }
             let answer = outcomes.replies().last().expect("each frame is answered at once");
+            // Hide the frame from subscribers if its operation was refused, repeated, or failed its
+            // condition.
             if !matches!(Outcome::of_answer(&frame.payload, answer), Outcome::Applied) {
                 outcomes.void();
             }
@@ -481,6 +492,8 @@ impl StateMachine for ShardMachine {
         }
     }
 
+    /// Checks that this program can apply the frame as the other members do. The error names what
+    /// the program lacks, such as a kind of operation, a replicated type or a version of the rules.
     fn knows(&self, frame: &Frame) -> Result<(), String> {
         let frame = &*access::without_principal(frame);
         if access::is_change(&frame.payload) {
@@ -497,9 +510,12 @@ impl StateMachine for ShardMachine {
                     .check_known(&self.types, kind, body)
                     .map_err(|error| error.to_string());
             }
+            // The machine itself moves and removes namespaces, so no extension knows these
+            // operations.
             Err(_) if is_move(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
             Err(unknown @ Refusal::UnknownKind { .. }) => return Err(unknown.to_string()),
-            // Unlike the refusal of a decided frame, this text is not hashed.
+            // Nodes hash the refusal of a decided frame, so its text is fixed. This text is not
+            // hashed, and so can give advice.
             Err(Refusal::UnknownVersion { version }) => {
                 return Err(format!(
                     "the payload begins with byte {version}, so it is no operation that the \
@@ -510,6 +526,7 @@ impl StateMachine for ShardMachine {
             // A malformed payload is malformed in every version, and is refused when applied.
             Ok(_) | Err(_) => {}
         }
+        // A frame that selects a version of the application's validation rules needs that version.
         match RuleBook::version_of(frame) {
             Some(Ok(version)) => {
                 self.extensions.rules.check_version(version).map_err(|error| error.to_string())
@@ -700,14 +717,21 @@ impl Application for ShardMachine {
         self.types.edits.clone()
     }
 
+    /// Returns a fingerprint of this program's replicated types: their versions, schemas and Rust
+    /// names.
     fn program(&self) -> u64 {
         self.shards.registry().rust_types()
     }
 
+    /// Returns the index of the last batch that has changed a value of a replicated type since the
+    /// restore, or 0.
     fn last_step(&self) -> u64 {
         self.types.unstored.last_change
     }
 
+    /// Encodes the replicated values that have changed since the checkpoint at index `checkpoint`,
+    /// for the next build of the program. Also returns the index after which all changes are
+    /// included.
     fn results(&mut self, checkpoint: u64) -> (u64, Vec<u8>) {
         self.types.unstored.results(&self.world, checkpoint)
     }

@@ -1,4 +1,7 @@
-//! Looking up, listing and reading the shards of a machine.
+//! Looks up, lists and reads the shards, that is, the namespaces, of a node's state machines.
+//!
+//! A *world* holds the shards of one consensus group. A namespace is in its *home* group unless it
+//! has moved. A `ShardKey` can also have an *address*, which names a group explicitly.
 
 pub(crate) mod survey;
 
@@ -99,13 +102,19 @@ impl Shards {
         self.answer(shard, query, false)
     }
 
-    /// Like [`query`](Self::query); see [`is_compared`](crate::kv::ReadOptions::is_compared).
+    /// Answers an encoded query from this node's applied state, by passing it to the handler of its
+    /// kind. A refusal of the query is encoded in the answer, and is no `Err`.
+    ///
+    /// `is_compared` says that the caller compares the answers of several nodes. Hash tables in the
+    /// answer of a replicated type are then sorted, so that equal values give equal bytes.
     pub(crate) fn answer(
         &self,
         shard: &ShardKey,
         query: &[u8],
         is_compared: bool,
     ) -> Result<Bytes, ReadError> {
+        // First, the queries about the node or a whole group, for which `shard` at most selects the
+        // group.
         if is_revocations_query(query) {
             return Ok(self.policies.answer_revocations(query));
         }
@@ -113,9 +122,11 @@ impl Shards {
             let group = shard.address().unwrap_or_else(|| self.home(shard));
             return Ok(self.policies.answer(group, query));
         }
+        // An administrator asks for the group's size, or for its moved namespaces.
         if survey::is_survey(query) {
             return Ok(self.answer_of_group(shard, |world| survey::answer(world, query)));
         }
+        // A page of the namespaces that have a value of a replicated type.
         if let Ok((wire::NAMESPACES, body)) = envelope::open_op(query) {
             return Ok(self.answer_of_group(shard, |world| {
                 let (name, after): (_, Option<ShardKey>) = envelope::decode_body(body)?;
@@ -127,17 +138,21 @@ impl Shards {
                 )))
             }));
         }
+        // The status of each replicated type.
         if query.starts_with(&envelope::header(wire::TYPES)) {
             let types = self.types_of(shard.address().unwrap_or_else(|| self.home(shard)));
             let encoded = wire::Encoding::Plain.encode(&types).expect("a status can be encoded");
             return Ok(envelope::encode_answer(&Bytes::from(encoded)));
         }
+        // A page of the namespaces with effects, such as emails, that wait for their handler.
         if let Ok((wire::OUTBOXES, body)) = envelope::open_op(query) {
             let refused = |refusal| envelope::encode_refusal(&refusal);
             return Ok(self.outboxes(body).map_or_else(refused, |it| envelope::encode_answer(&it)));
         }
+        // All other queries read the namespace itself, in the group that has it now.
         let world = self.world_of(shard)?;
         match envelope::open_op(query) {
+            // A page of keys as it was at an earlier revision.
             Ok((kind::SCAN_AT, body)) => {
                 let (scan, revision) = match envelope::decode_body(body) {
                     Ok(request) => request,
@@ -146,34 +161,43 @@ impl Shards {
                 let page = world.read_or_empty(shard, |view| past::page(view, &scan, revision))?;
                 return Ok(envelope::encode_answer(&page));
             }
+            // The services, such as locks or events, that have data in the namespace.
             Ok((kind::EXTENSIONS_OF_NAMESPACE, _)) => {
+                // `peek` does not keep a namespace in memory that it loads from disk. It adds the
+                // loaded bytes to a counter, which this query does not need.
                 let names = world.peek(shard, &mut 0, |view| self.extensions.with_rows(view))?;
                 return Ok(envelope::encode_answer(&names.unwrap_or_default()));
             }
             _ => {}
         }
+        // `POSITIONED` wraps a read of a replicated value, and also asks for its log position.
         let is_positioned = query.starts_with(&envelope::header(wire::POSITIONED));
         let position = is_positioned.then(|| world.position()).transpose()?;
-        let answer = |view: ShardView<'_>| {
+        // The rest goes to the application's replicated type, or to the service that owns the
+        // query's kind. A panic in their code fails only this query.
+        let run_query = |view: ShardView<'_>| {
             let (extension, kind, body) = self.extensions.of_op(query)?;
-            let mut answer = Vec::new();
-            envelope::begin_answer(&mut answer);
+            let mut encoded = Vec::new();
+            envelope::begin_answer(&mut encoded);
             let types = (self.registry(), world.types());
             let answered = catching(|| match reads::reads_value(query) {
                 true => {
-                    reads::answer(types, (kind, body), position, is_compared, view, &mut answer)
+                    reads::answer(types, (kind, body), position, is_compared, view, &mut encoded)
                 }
-                false => extension.query(kind, body, view, &mut answer),
+                false => extension.query(kind, body, view, &mut encoded),
             });
             answered.map_err(|panic| Refusal::failed_query(&panic.to_string()))??;
-            Ok(Bytes::from(answer))
+            Ok(Bytes::from(encoded))
         };
-        let answer = world.read_or_empty(shard, answer)?;
+        let answer = world.read_or_empty(shard, run_query)?;
         Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)))
     }
 
     /// Answers a query about a whole group: the group that `shard` is addressed to, or else its
     /// home group.
+    ///
+    /// `answer` computes the encoded answer from the group's state. If it refuses, or the group
+    /// does not exist, the result is the encoded refusal.
     fn answer_of_group(
         &self,
         shard: &ShardKey,
@@ -186,11 +210,13 @@ impl Shards {
         world.and_then(|world| answer(world)).unwrap_or_else(|it| envelope::encode_refusal(&it))
     }
 
-    /// Answers the query [`OUTBOXES`](wire::OUTBOXES).
+    /// Answers the query [`OUTBOXES`](wire::OUTBOXES): lists the next page of namespaces in which a
+    /// replicated type has effects, such as emails, that wait for their handler.
     fn outboxes(&self, body: &[u8]) -> Result<Vec<ShardKey>, Refusal> {
         let (name, after): (_, Option<ShardKey>) = envelope::decode_body(body)?;
         let wanted = (self.registry().get(name)?.name, after.as_ref());
         let mut found = Vec::new();
+        // After a restore, a group holds its effects back, because they may already have run.
         for (world, _) in self.worlds_with_hold().filter(|(_, is_held)| !is_held) {
             world.types().list_outboxes(wanted, PAGE_KEYS_MAX, &mut found);
         }
@@ -505,7 +531,8 @@ const fn owner(route: Route) -> Option<GroupId> {
 
 /// The methods of [`Shards`] that only the other crates of quorate call.
 pub trait ShardsInternals {
-    /// Returns the namespaces that are locked by a slow batch or query.
+    /// Returns the set of namespaces that a slow batch or query has locked. An asynchronous reader
+    /// waits on this set instead of blocking its thread on the lock.
     fn occupancy(&self) -> &Arc<Occupancy>;
 
     /// Returns whether a query touches so many rows that it should run on a separate thread.
@@ -538,7 +565,8 @@ pub trait ShardsInternals {
     ) -> Result<R, ReadError>;
 
     /// Like [`read_value`](Self::read_value), but also returns the log position of the value. The
-    /// caller must have entered the `ReadGate`.
+    /// caller must hold the `ReadGate`, a lock that keeps batches from being applied, so that the
+    /// position and the value match.
     fn read_positioned<T: Replicated, R>(
         &self,
         shard: &ShardKey,
@@ -551,10 +579,12 @@ pub trait ShardsInternals {
     /// Describes a size limit that the values of some group exceed.
     fn oversized_values(&self) -> Option<String>;
 
-    /// Describes a part of a type whose encoding the nodes cannot rely on.
+    /// Describes a part of a replicated type whose encoding can differ for equal values, such as a
+    /// hash table that the encoder has not recognised.
     fn unstable_encoding(&self) -> Option<String>;
 
-    /// Describes an outbox whose effects are stuck, or on hold after a restore.
+    /// Describes a namespace whose effects, the external work that its commands have asked for, are
+    /// stuck or on hold after a restore.
     fn waiting_effects(&self) -> Option<String>;
 
     /// Returns whether these shards hold only the [guards](crate::Guards) of a database: its access
@@ -581,6 +611,7 @@ impl ShardsInternals for Shards {
 
     fn is_slow_query(&self, shard: &ShardKey, query: &[u8]) -> bool {
         let Ok((extension, kind, body)) = self.extensions.of_op(query) else { return false };
+        // A service that cannot estimate the rows of its queries counts as fast.
         let Some(effort) = extension.effort() else { return false };
         let rows = self.read(shard, |view| effort.of_request(kind, body, view));
         rows.is_ok_and(|rows| rows >= Some(SLOW_ROWS))
@@ -619,6 +650,7 @@ impl ShardsInternals for Shards {
 
     fn oversized_values(&self) -> Option<String> {
         (0..).map(GroupId::new).zip(self.worlds()).find_map(|(group, world)| {
+            // The free space below the group's limit on its state.
             let room = world.bytes_max().saturating_sub(world.bytes());
             limit_checks::oversized((group, world.types()), &self.policies.of(group), room)
         })

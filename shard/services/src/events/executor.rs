@@ -357,7 +357,9 @@ impl<A: Aggregate> Executor<A> {
     }
 }
 
-/// Runs the hooks of the successful attempt, and returns its result.
+/// Finishes a command whose events were appended: runs its hooks, and builds its result.
+///
+/// A hook is a callback that the command has registered in `changes`, to run only after success.
 fn succeed<A: Aggregate, T>(
     changes: Changes<A>,
     progress: ConsumerProgress,
@@ -365,8 +367,8 @@ fn succeed<A: Aggregate, T>(
 ) -> Executed<A, T> {
     let Changes { state, events, hooks, .. } = changes;
     for hook in hooks {
-        // The command has taken effect, and the caller must learn that. The panic hook has
-        // reported the panic.
+        // Ignore a hook's panic: the command has taken effect, so the caller must still get its
+        // result. Rust's panic handler has already reported the panic.
         drop(catch_unwind(AssertUnwindSafe(|| hook(&state, &events))));
     }
     Executed { value, state, last: progress.last, revision: progress.revision }

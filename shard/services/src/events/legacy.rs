@@ -1,20 +1,21 @@
-//! The behaviour of protocol versions before 6. Each function returns whether the rule in its
-//! comment applies to a given version.
+//! The behaviour of event streams in protocol versions before 6. Each function returns whether the
+//! rule in its comment applies to a given version.
 //!
 //! Nodes no longer propose batches of these versions, but they replay them from old logs and
-//! backups. The replies are part of the history hash, so these rules must not change.
+//! backups. Nodes compare a hash of all replies, so these rules must not change.
 
-/// The record of a trim does not name the stream that was trimmed.
+/// The record of a trim, which removes a stream's oldest events, does not name that stream.
 pub(crate) const fn lacks_named_trims(protocol: u8) -> bool {
     protocol < 3
 }
 
-/// A consumer group cannot record that its members know of removed events that they missed.
+/// A consumer group cannot record that its members have acknowledged a loss: events that were
+/// removed before the members read them.
 pub(crate) const fn lacks_loss_records(protocol: u8) -> bool {
     protocol < 4
 }
 
-/// The row of a consumer group cannot grow in a full namespace.
+/// The row that stores a consumer group cannot grow while its namespace is at its size limit.
 pub(crate) const fn limits_group_rows(protocol: u8) -> bool {
     protocol < 6
 }

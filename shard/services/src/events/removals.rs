@@ -1,4 +1,7 @@
 //! Removes events from a stream and the feed, and remembers that for the readers who missed them.
+//!
+//! The *feed* lists the appends to all streams of a namespace, in order. A `Place` is the position
+//! of one event: the revision of its append, and its number in its stream.
 
 use std::ops::Bound;
 
@@ -46,20 +49,27 @@ pub(crate) fn last_place(context: &ShardContext<'_>, stream: &str) -> Place {
 }
 
 /// Records that the events of `stream` up to `latest` are removed.
+///
+/// Readers use the records to detect that they have missed events. Only the last `REMOVALS_KEPT`
+/// records name their stream. An older record is merged into a watermark: the latest removed
+/// position in its partition, which is a subset of the streams.
 pub(crate) fn record(
     context: &mut ShardContext<'_>,
     stream: &str,
     latest: Place,
 ) -> Result<(), Refusal> {
     let newest = context.range(keys::REMOVALS, Bound::Unbounded, Bound::Unbounded).next_back();
+    // The key of a record is its sequence number.
     let sequence = newest.map_or(0, |(key, _)| keys::number(key).0 + 1);
+    // If the table is full, evict the oldest record, and raise the watermark instead.
     if let Some(oldest) = sequence.checked_sub(REMOVALS_KEPT).map(u64::to_be_bytes)
         && let Some(row) = context.get(keys::REMOVALS, &oldest)
     {
-        let (forgotten, of) = keys::place(keys::number(row.bytes()).1);
-        let partition = [partition(keys::text(of))];
+        let (forgotten, its_stream) = keys::place(keys::number(row.bytes()).1);
+        let partition = [partition(keys::text(its_stream))];
         context.remove(keys::REMOVALS, &oldest);
-        // The other members of a consumer group may be far behind, without missing anything.
+        // Raise only the watermark of that stream's partition. `LATEST` covers all partitions, so
+        // it also reports a loss to readers that lag in other partitions and have missed nothing.
         let key = if legacy::forgets_removals_everywhere(context.protocol()) {
             keys::LATEST
         } else {
@@ -67,6 +77,7 @@ pub(crate) fn record(
         };
         raise_trimmed(context, key, forgotten)?;
     }
+    // The new record holds the revision of this removal, `latest`, and the stream's name.
     let [at, revision, number] =
         [context.revision(), latest.revision, latest.number].map(u64::to_be_bytes);
     let row: [&[u8]; 4] = [&at, &revision, &number, stream.as_bytes()];

@@ -1,4 +1,7 @@
 //! Leader election on top of a lock.
+//!
+//! A *candidate* is a process of the application that *campaigns*: it waits for the election's
+//! lock. The holder of the lock is the leader. This is unrelated to the leader of the consensus.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,6 +122,7 @@ impl Election {
     ) -> Result<T, LockError> {
         let options = LockOptions { holder: None, ..options };
         loop {
+            // Each iteration is one period of leadership. Losing the lock drops the running task.
             let guard = self.win(value, &options).await?;
             let output = tokio::select! {
                 biased;
@@ -174,8 +178,10 @@ impl Election {
     ///
     /// As [`Locks::acquire`].
     pub async fn campaign(&self, value: &str, options: LockOptions) -> Result<Guard, LockError> {
+        // If the election belongs to a lease, the lock expires with the lease, and so has its TTL.
         let (lease, ttl) = self.lease.clone().unzip();
         let ttl = ttl.unwrap_or(options.ttl);
+        // Observers read the leader's value from the metadata of the lock.
         let options = options.ttl(ttl).wait(Duration::MAX).metadata(value);
         self.locks.claim(&self.shard, &self.name, options, lease).await
     }

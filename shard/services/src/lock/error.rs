@@ -26,14 +26,16 @@ pub enum LockError {
     /// The cluster refused the request, or the request could not be submitted.
     #[error(transparent)]
     Kv(KvError),
-    /// The cluster did not reply in time, and the request may have taken effect. After an acquire
-    /// or the release of a guard, a background task tries to release the lock until it expires.
+    /// The cluster did not reply in time, and the request may have taken effect. If it was an
+    /// acquire or the release of a guard, the lock may thus be held. A background task then tries
+    /// to release the lock, until the lock expires.
     #[error("the cluster did not answer in time{}", reason(.0))]
     Unanswered(Option<ProposeError>),
     /// The runtime that ran the lock's task has shut down. A held lock expires after its TTL.
     #[error("the runtime that requested the lock has shut down")]
     RuntimeEnded,
-    /// The lease has expired or was revoked, and all its claims have ended with it.
+    /// The lease has expired or was revoked. All locks that it held or waited for have ended with
+    /// it.
     #[error("the lease has expired or was revoked; grant a new one")]
     LeaseEnded,
     /// The cluster refused a request after an earlier one of the same call had joined the queue or

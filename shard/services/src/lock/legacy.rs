@@ -1,8 +1,8 @@
-//! The behaviour of protocol versions before 6. Each function returns whether the rule in its
-//! comment applies to a given version.
+//! The behaviour of locks in protocol versions before 6. Each function returns whether the rule in
+//! its comment applies to a given version.
 //!
 //! Nodes no longer propose batches of these versions, but they replay them from old logs and
-//! backups. The replies are part of the history hash, so these rules must not change.
+//! backups. Nodes compare a hash of all replies, so these rules must not change.
 
 /// A new holder or waiter has no [details](crate::lock::row::Details).
 pub(crate) const fn lacks_details(protocol: u8) -> bool {

@@ -167,15 +167,19 @@ pub(crate) fn lease_intent_key(id: u64) -> Vec<u8> {
     [&[LEASES][..], &id.to_be_bytes()].concat()
 }
 
-/// Why a row from a checkpoint is invalid.
+/// Why a row of the lock tables is invalid when it is restored from a checkpoint. In the messages,
+/// "it" is the row.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RowError {
     #[error("it does not hold the counters of locks")]
     Counters,
     #[error("its key is not the id of a lease")]
     LeaseKey,
+    /// The key in the table of claims is malformed. A claim is a client's request for a lock, which
+    /// either holds the lock or waits for it.
     #[error("its key refers to no holder or waiter")]
     ClaimKey,
+    /// The key of a waiter lacks the length of the lock's name, with which it must start.
     #[error("its key has no length prefix")]
     NoLengthPrefix,
     #[error("its key has no queue position")]

@@ -1,4 +1,8 @@
 //! Announces the types of a node, and activates each once all members have announced it.
+//!
+//! To *announce* a type, a node writes to the group's log which version and commands its program
+//! has. It then announces the type's *shape*: its command schema and default value. A group accepts
+//! a version's commands only after its *activation*, so every member can apply them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -106,11 +110,13 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
     }
 }
 
-/// How far a group has come.
+/// How far one group has come in activating this node's types.
 enum ActivationProgress {
+    /// The group uses all types of this program.
     Done,
-    /// The next step can follow soon.
+    /// This node has just written an announcement, so the next step can follow soon.
     Announced,
+    /// This node must wait, for its own membership or for the announcements of other members.
     Waiting,
     /// The announcement is postponed, because it would upgrade old data to protocol version 6. The
     /// types are usable without it.
@@ -124,7 +130,11 @@ fn is_old_copy(group: &GroupStatus) -> bool {
     group.members.len() + group.learners.len() == 1 && legacy::awaits_rise(group)
 }
 
-/// Takes the next steps in one group.
+/// Takes the next steps towards activating this node's types in one group: announces them, and
+/// activates each type that all members have announced.
+///
+/// `node` is this node, and `shard` is any namespace that routes requests to `group`. An error also
+/// reports that a new version still waits for other members.
 async fn settle(
     types: &Types,
     node: NodeId,
@@ -135,24 +145,29 @@ async fn settle(
     let members: BTreeSet<_> =
         group.members.iter().chain(&group.learners).copied().chain(peers).collect();
     if !members.contains(&node) {
-        // Two future validators would keep erasing each other's announcements.
+        // An announcement lists the members, and erases the announcements of all other nodes. Two
+        // nodes that are not validators yet would thus keep erasing each other's announcements.
         return Ok(ActivationProgress::Waiting);
     }
     // Read locally first: while this node only waits, a read barrier would keep an idle group
-    // awake. Before finishing, check again with a linearizable read, because the local state may
-    // lack this node's announcement of another program.
+    // awake. Before finishing, check again with a linearizable read. The log may end with an
+    // announcement that this node made while it ran another program, and has not applied yet.
     //
     // A single node skips the local read. It may still be replaying its log, and must not mistake
     // its state for an empty one.
     let levels = [Consistency::Local, Consistency::Linearizable];
     for consistency in levels.into_iter().skip((members.len() == 1).into()) {
         let options = types.read_options().consistency(consistency);
+        // The status of each type that this node's program has.
         let own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
+        // Fetch the group's status again, since the node may have replayed more of its log by now.
         let replayed = types.kv.session().backend().group_status(group.group);
         if replayed.as_ref().is_some_and(is_old_copy) && own.iter().all(is_usable) {
             return Ok(ActivationProgress::HeldBack);
         }
-        let step = async {
+        // Write the first missing announcement: the versions and commands, or else the shapes. The
+        // result says whether anything was written.
+        let announce = async {
             if !own.iter().all(|status| status.is_announced_by(node)) {
                 let body = wire::announcement(node, members.iter().copied().collect(), &own);
                 return types.write(shard, wire::ANNOUNCE, &body).await.map(|()| true);
@@ -163,16 +178,19 @@ async fn settle(
             let body = wire::shape_announcement(node, &own);
             types.write(shard, wire::ANNOUNCE_SHAPES, &body).await.map(|()| true)
         };
-        // Validators with access rules cannot write, so an operator has activated the types.
+        // Under the driver `quorum` with access rules, a node cannot sign writes, so an operator
+        // activates the types. A denial is therefore no error if the types are already active.
         let unless_denied = |error: Error| match error.kind() {
             ErrorKind::Denied if own.iter().all(is_current) => Ok(ActivationProgress::Done),
             _ => Err(failed(error)),
         };
-        match step.await {
+        match announce.await {
             Ok(true) => return Ok(ActivationProgress::Announced),
             Ok(false) => {}
             Err(error) => return unless_denied(error),
         }
+        // Activate each type whose shape all members have announced. Waiting for a member is an
+        // error only if the group cannot run this program's version and commands meanwhile.
         let mut waiting = None;
         for status in own.iter().filter(|it| !it.is_defined()) {
             let missing = members.iter().filter(|member| !status.is_shape_announced_by(**member));
@@ -204,6 +222,7 @@ async fn settle(
 /// Returns whether the group already accepts this program's commands of a type, with no further
 /// activation.
 const fn is_usable(status: &TypeStatus) -> bool {
+    // Version 1 of an application's database needs no activation.
     status.is_current || status.is_database && status.program_version == 1
 }
 

@@ -5,13 +5,15 @@ use quorate_shard::access::operation_of;
 use quorate_shard::state::Codec;
 use quorate_shard::state::wire::{Request, is_not_active};
 
-/// Handles a command that a node refused after an earlier attempt had an unknown outcome.
+/// Decides how to retry a command that a node refused after an earlier attempt had an unknown
+/// outcome. An *attempt* is a proposed frame that the session can propose again under the same id.
 ///
 /// Returns the attempt to resume, if omitting a field or waiting for the type's activation can
 /// overcome the refusal. The command keeps its frame id, because the earlier attempt may have been
 /// applied.
 ///
-/// `unwrap` extracts the command from an encoded operation, and `wrap` does the reverse.
+/// `codec` decodes and encodes the command's Rust type. `unwrap` extracts the command from an
+/// encoded operation, and `wrap` does the reverse.
 pub(crate) fn adapt_unresolved(
     error: &SessionError,
     codec: Codec,
@@ -24,8 +26,10 @@ pub(crate) fn adapt_unresolved(
     };
     let sent = unwrap(operation_of(&attempt.frame().payload))?;
     let (mut command, attempt) = (Request::sent(codec, sent), Attempt::clone(attempt));
+    // A field that the node's program lacks can be omitted if it has its default value.
     if command.omit_lacking_field(reason) {
         return Some(attempt.reencoded(wrap(command.bytes())));
     }
+    // If the group has not activated the type yet, the same bytes can succeed later.
     is_not_active(reason).then_some(attempt)
 }

@@ -118,12 +118,16 @@ impl<C> Commands<C> {
     ///
     /// Cancel safe: no command is lost.
     pub async fn next(&mut self) -> Result<AppliedCommand<C>, Error> {
+        // Wait for a batch of commands. Report the end of the subscription only after all its
+        // batches.
         while self.batch.is_empty() {
+            // Move the cursor past the frames that had no command for this stream.
             self.cursor = self.cursor();
             tokio::select! {
                 biased;
                 Some(batch) = self.batches.recv() => self.batch = batch.into(),
                 end = self.subscription.ended() => if self.batches.is_empty() {
+                    // If the namespace has moved to another group, report that as the cause.
                     let departure = match (&end, &self.place) {
                         (SubscriptionEnd::Failed { .. }, Some(place)) => place.departure().await,
                         _ => None,
@@ -132,7 +136,9 @@ impl<C> Commands<C> {
                 }
             }
         }
-        // The command stays in the batch during the check, in case the caller cancels.
+        // Check whether decoding would silently drop a field. That is an error if the nodes run a
+        // newer program. If the stream cannot ask the nodes, it warns once and stops checking. The
+        // command stays in the batch during the check, so that a cancelled call does not lose it.
         let mut lacking = None;
         if let (Some(check), Some(next)) = (&self.check, self.batch.front())
             && let Ok(Some(field)) = wire::ignored_field(check.codec, &next.command)
@@ -147,6 +153,7 @@ impl<C> Commands<C> {
         }
         let AppliedCommand { position, namespace, command } =
             self.batch.pop_front().expect("the batch is not empty");
+        // Advance before decoding, so that the next call skips a command that cannot be decoded.
         self.cursor.advance(position);
         let undecodable = |problem: &dyn fmt::Display| {
             let advice = "is it from another version of the program?";
@@ -209,6 +216,8 @@ struct Forwarder {
 
 #[async_trait]
 impl Handler for Forwarder {
+    /// Extracts the commands that the stream wants from a batch of accepted frames, and sends them
+    /// to the stream. Waits while the stream's channel is full.
     async fn handle_with_cursor(
         &self,
         batch: &[Accepted],
@@ -218,6 +227,8 @@ impl Handler for Forwarder {
         if batch.is_empty() {
             return Ok(());
         }
+        // Returning advances the subscription's cursor, so first let the stream read where it
+        // starts.
         self.has_started.clone().wait_for(|it| *it).await.map_err(HandlerError::new)?;
         let selected = batch.iter().filter_map(|Accepted { position, frame }| {
             let command = frame.payload.slice_ref((self.select)(&frame.payload)?);

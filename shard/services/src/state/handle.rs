@@ -1,4 +1,7 @@
 //! The handle of one value.
+//!
+//! A *value* is the instance of a replicated type in one namespace. The application changes it with
+//! commands, and reads it, through the handle.
 
 use std::borrow::Cow;
 use std::fmt;

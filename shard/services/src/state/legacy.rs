@@ -1,12 +1,13 @@
-//! The behaviour of protocol versions before 6. Each function returns whether the rule in its
-//! comment applies to a given version.
+//! The behaviour of replicated types and databases in protocol versions before 6. A function that
+//! takes a version returns whether the rule in its comment applies to that version.
 //!
 //! Nodes no longer propose batches of these versions, but they replay them from old logs and
-//! backups. The replies are part of the history hash, so these rules must not change.
+//! backups. Nodes compare a hash of all replies, so these rules must not change.
 
 use quorate_replicator::{GroupStatus, LogTime};
 
-/// A database stores no checksum of the records that the node commits with its content.
+/// An application's database stores no checksum of the node's own records, such as the log
+/// position, which the node commits with the database's content.
 pub(crate) const fn lacks_checksum(protocol: u8) -> bool {
     protocol < 6
 }
@@ -14,7 +15,8 @@ pub(crate) const fn lacks_checksum(protocol: u8) -> bool {
 /// Returns whether the group has data from before protocol version 6, which its next write would
 /// upgrade.
 pub(crate) fn awaits_rise(group: &GroupStatus) -> bool {
-    // A log time above zero shows that the group has data, because only batches of frames advance
-    // it. The index would not: a new Raft group already has an entry without frames.
+    // Log time is the group's replicated clock. Only batches with writes advance it, so a time
+    // above zero shows that the group has data. The log index would not show that, because a new
+    // Raft group already has an empty entry.
     group.log_time > LogTime::ZERO && group.protocol.is_some_and(|protocol| protocol < 6)
 }

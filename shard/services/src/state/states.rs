@@ -1,4 +1,7 @@
 //! The values of one type in all namespaces.
+//!
+//! A namespace holds at most one *value* of each replicated type. Each consensus group lists only
+//! its own namespaces, so the iterator asks the groups one after the other.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -24,6 +27,7 @@ pub struct States<T> {
     groups: Option<VecDeque<ShardKey>>,
     /// The last namespace fetched from the first of `groups`. The next page starts after it.
     after: Option<ShardKey>,
+    /// The namespaces that were fetched, but not returned yet.
     page: VecDeque<ShardKey>,
     of: PhantomData<fn() -> T>,
 }
@@ -54,6 +58,7 @@ impl<T: Replicated> States<T> {
             let body = (T::NAME, &self.after);
             let ask = |options| kv.ask(group, wire::NAMESPACES, &body, options);
             self.page = retry_read(ReadOptions::default(), ask).await?;
+            // A page that is not full is the last of its group.
             self.after = self.page.back().filter(|_| self.page.len() == wire::PAGE_MAX).cloned();
             if self.after.is_none() {
                 groups.pop_front();

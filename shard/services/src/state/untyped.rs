@@ -214,8 +214,11 @@ impl Untyped {
         retry_read(self.options, read).await
     }
 
-    /// Applies an operation at most once, and repeats or resumes it until the
-    /// timeout. It begins with `attempt` if there is one, and then proposes no other frame.
+    /// Applies an operation at most once, and retries until the timeout. Returns the decoded reply.
+    ///
+    /// An `Attempt` is a proposed frame whose outcome is unknown. Resuming it proposes the same
+    /// frame id again, so the cluster cannot apply it twice. If the caller passes an `attempt`,
+    /// this call only resumes it, and never proposes a new frame.
     async fn write<T: DeserializeOwned>(
         &self,
         kv: &Kv,
@@ -223,8 +226,10 @@ impl Untyped {
         mut attempt: Option<Attempt>,
     ) -> Result<T, KvError> {
         let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
-        let (has_body, is_keyed) = (attempt.is_none(), kv.idempotency_key().is_some());
-        // With a key, each attempt is a new frame, whose refusal says nothing about earlier ones.
+        let (may_propose_anew, is_keyed) = (attempt.is_none(), kv.idempotency_key().is_some());
+        // With an idempotency key, each retry is a new frame, whose refusal says nothing about
+        // earlier frames. So keep the last error with an unknown outcome, to return instead of a
+        // refusal.
         let mut unknown = None;
         loop {
             let answered = match attempt.take() {
@@ -235,6 +240,8 @@ impl Untyped {
                 Ok(answered) => return Ok(answered.answer),
                 Err(error) => error,
             };
+            // If the node's older program lacks a field that has its default value, omit the field
+            // and retry at once.
             if let KvError::Session(SessionError::Propose(ProposeError::Invalid { reason })) =
                 &error
                 && let Operation::Command(command, _) = &mut operation
@@ -242,6 +249,7 @@ impl Untyped {
             {
                 continue;
             }
+            // Do the same if the refusal followed an unknown outcome, but keep the frame id.
             let adapted = match (&error, operation.codec()) {
                 (KvError::Session(error), Some(codec)) => adapt_unresolved(
                     error,
@@ -254,10 +262,11 @@ impl Untyped {
                 ),
                 _ => None,
             };
+            // Pause and retry if the cause may be temporary, and there is a frame to propose.
             let may_pass =
                 adapted.is_some() || error.is_transient() || not_active(&error).is_some();
             attempt = adapted.or_else(|| error.unresolved()).filter(|_| !is_keyed);
-            let can_go_on = may_pass && (has_body || attempt.is_some());
+            let can_go_on = may_pass && (may_propose_anew || attempt.is_some());
             match if can_go_on { retries.pause().await } else { None } {
                 Some(left) => within = left,
                 None if error.may_commit() => return Err(error),

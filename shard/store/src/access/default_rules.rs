@@ -1,4 +1,7 @@
 //! The access rules that a node enforces while the replicated policy has no rule.
+//!
+//! The *policy* is the set of access rules that a group stores in its log. A *principal* is the
+//! name under which the rules know a client.
 
 use std::sync::Arc;
 
@@ -17,6 +20,7 @@ use crate::envelope::denial::Denial;
 #[derive(Clone, Debug)]
 pub struct DefaultRules {
     policy: Arc<Policy>,
+    /// Whether a plain `quorate access grant` works in this cluster. Selects a denial's advice.
     can_grant: bool,
 }
 
@@ -44,6 +48,7 @@ impl DefaultRules {
     #[must_use]
     pub fn with_monitoring(mut self) -> Self {
         let policy = Arc::make_mut(&mut self.policy);
+        // The right to read this reserved namespace stands for the right to read a node's status.
         let status = "quorate/status".parse();
         let granted = status.and_then(|status| policy.grant(EVERYONE, status, &[Right::Read]));
         granted.expect("the rule is valid");
@@ -55,7 +60,7 @@ impl DefaultRules {
         &self.policy
     }
 
-    /// Returns whether `principal` has all rights.
+    /// Returns whether `principal` has all rights. The built-in principal `ROOT` always has them.
     pub fn is_administrator(&self, principal: &str) -> bool {
         principal == ROOT || self.policy.allows_all(principal, Right::Admin)
     }
@@ -71,6 +76,7 @@ impl DefaultRules {
         check: impl FnOnce(&Policy) -> Result<(), Denial>,
     ) -> Result<(), Denial> {
         check(&self.policy).map_err(|mut denial| {
+            // This fixed text says that the rules come from a setting of the node.
             denial.message += DEFAULT_RULES;
             denial.message += &match self.can_grant {
                 true => format!(

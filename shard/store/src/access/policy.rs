@@ -233,6 +233,8 @@ impl Policy {
         Self { revoked: other.revoked.clone(), ..self }
     }
 
+    /// Returns a copy of this policy with the rules of `other`. Its limits, keys and revocations
+    /// stay.
     pub(crate) fn with_rules_of(&self, other: &Self) -> Self {
         Self { rules: other.rules.clone(), ..self.clone() }
     }

@@ -77,7 +77,11 @@ impl Published {
     }
 
     /// Answers the query for the policy of a group, or for the default rules.
+    ///
+    /// The default rules are those that this node enforces while the policy has no rule.
     pub(crate) fn answer(&self, group: GroupId, query: &[u8]) -> Bytes {
+        // The body is `true` if the client can decode the newer parts of a policy: revocations and
+        // total size limits. An older client gets the policy without them.
         let knows_additions =
             envelope::open_op(query).and_then(|(_, it)| envelope::decode_body(it));
         let policy = match query.starts_with(&envelope::header(READ_DEFAULT_RULES)) {

@@ -1,4 +1,7 @@
 //! Reads and changes the policy of a cluster.
+//!
+//! The *policy* holds the access rules, limits and keys. Each consensus group has its own copy, so
+//! a change is made in the first group, and then *spread* to the others.
 
 pub(crate) mod caller;
 pub(crate) mod error;
@@ -93,9 +96,11 @@ impl Access {
     /// The principal lacks the right, or the node did not answer in time.
     pub async fn default_rules(&self, within: Duration) -> Result<Policy, AccessError> {
         let shards = self.kv.session().backend().shard_of_each_group();
+        // The default rules come from the node's settings, so any group gives the same answer.
         let shard = shards.first().expect("a node has a group");
         match self.ask(shard, READ_DEFAULT_RULES, within).await {
-            // A node of 0.1.5 knows neither this query nor default rules.
+            // A refusal that is no denial comes from a node of release 0.1.5, which knows neither
+            // this query nor default rules.
             Err(error @ KvReadError::Refused(_)) if error.denial().is_none() => {
                 Ok(Policy::default())
             }
@@ -174,12 +179,16 @@ impl Access {
         edit: impl Fn(&mut Policy) -> Result<(), PolicyError>,
         within: Duration,
     ) -> Result<Policy, AccessError> {
+        // Each iteration is one compare-and-swap. `plain` is the client without the idempotency
+        // key.
         let (key, plain) = (self.kv.idempotency_key(), self.kv.without_idempotency_key());
         for _ in 0..ATTEMPTS_MAX {
             let copies = self.read_all(within).await?;
             let current = newest(&copies);
+            // If an earlier change has reached only some groups, finish it first.
             if let Some(other) = copies.iter().find(|copy| copy.policy != *current) {
-                // A client that signs does not trust the node, which may have made up `current`.
+                // A client that signs its writes does not trust the node. The node may have made up
+                // `current`, so the client must not sign it for the other groups.
                 let signer = self.kv.session().backend().signer();
                 if signer.map_err(AccessError::Signing)?.is_some() {
                     return Err(AccessError::Differs { group: other.group });
@@ -209,8 +218,10 @@ impl Access {
             if next == *current && key.is_none() {
                 return Ok(next);
             }
-            // Nodes attribute writes once any policy exists. An empty one comes first, so that the
-            // first rule does not deny the writes in flight.
+            // Nodes add the author's name to writes only once a policy exists, and rules deny
+            // writes without a name. So before the first policy, this iteration only installs an
+            // empty one. The next iteration adds the rules, when the writes in flight already have
+            // names.
             let is_preparation = current.version() == 0;
             next.follow(current);
             check_size(&next)?;
@@ -218,9 +229,12 @@ impl Access {
                 next.clear();
             }
             let kv = if is_preparation { &plain } else { &self.kv };
+            // The first group decides. If its copy has changed since it was read, start over.
             if !self.replace(kv, &copies[0], &next, self.is_forced, within).await? {
                 continue;
             }
+            // The reply was the stored one of an earlier call, so `next` may not be what the group
+            // has. Spread the group's actual policy instead.
             if !is_preparation && key.is_some_and(IdempotencyKey::is_repeat) {
                 return self.sync(within).await;
             }
@@ -326,6 +340,8 @@ impl Access {
         self.ask(shard, READ_POLICY, within).await
     }
 
+    /// Sends the query `kind`, `READ_POLICY` or `READ_DEFAULT_RULES`, to the group of `shard`, and
+    /// decodes the policy in the answer.
     async fn ask(
         &self,
         shard: &ShardKey,
@@ -333,14 +349,19 @@ impl Access {
         within: Duration,
     ) -> Result<Policy, KvReadError> {
         let options = ReadOptions::default().within(within);
-        let encoded: Bytes = self.kv.ask(shard, kind, &true, options).await?;
+        // Without this flag, the node omits revocations and total size limits, for older clients.
+        let knows_additions = true;
+        let encoded: Bytes = self.kv.ask(shard, kind, &knows_additions, options).await?;
         Policy::decode(&encoded)
             .ok_or_else(|| KvReadError::Answer { problem: "the access policy is invalid".into() })
     }
 }
 
-/// Applies `edit` to a copy of `current`. If `edit` changes rules, it starts from the rules of
-/// `defaults`, which the result then includes.
+/// Applies `edit` to a copy of the policy `current`.
+///
+/// `defaults` has the rules that the node enforces while `current` has none, and is otherwise
+/// empty. If `edit` changes rules, it starts from the rules of `defaults`, which the result then
+/// includes.
 ///
 /// Any other change, such as a new limit, does not store the default rules. Stored rules have a
 /// cost: local reads then need a quorum, and writes under driver `quorum` need signing keys.
@@ -350,11 +371,13 @@ fn edited(
     edit: impl Fn(&mut Policy) -> Result<(), PolicyError>,
 ) -> Result<Policy, PolicyError> {
     let apply = |mut policy: Policy| edit(&mut policy).map(|()| policy);
+    // Try the edit twice: `alone` without the default rules, and `merged` with them.
     let alone = apply(current.clone());
     if !defaults.is_enforced() {
         return alone;
     }
     let merged = apply(current.with_rules_of(defaults))?;
+    // The edit is unrelated to rules if it added none to `alone`, and changed none in `merged`.
     let is_unrelated = |alone: &Policy| !alone.is_enforced() && merged.rules().eq(defaults.rules());
     Ok(alone.ok().filter(is_unrelated).unwrap_or(merged))
 }

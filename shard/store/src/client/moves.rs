@@ -1,4 +1,7 @@
 //! Moves namespaces, and reports where they are.
+//!
+//! A *move* transfers a namespace from one consensus group to another. Each group involved keeps a
+//! *placement* for the namespace, which records the group's *role* in the latest move.
 
 pub(crate) mod error;
 pub(crate) mod location;
@@ -141,7 +144,7 @@ impl Moves {
         Ok(rebalance::plan(locations, &immovable, to, groups))
     }
 
-    /// Returns the namespaces that hold a value of a replicated type.
+    /// Returns the namespaces among `locations` that hold a value of a replicated type.
     async fn with_values(
         &self,
         locations: &[Location],
@@ -149,7 +152,8 @@ impl Moves {
     ) -> Result<BTreeSet<ShardKey>, MoveError> {
         let (options, mut found) = (ReadOptions::local().within(within), BTreeSet::new());
         let Some(first) = locations.first() else { return Ok(found) };
-        // Most clusters have no replicated types, which saves a query per namespace.
+        // Most programs register no replicated types. One query detects that, and saves a query per
+        // namespace.
         if self.kv.types(&first.shard, options).await?.is_empty() {
             return Ok(found);
         }
@@ -161,11 +165,14 @@ impl Moves {
         Ok(found)
     }
 
-    /// Returns the roles of all groups that have a placement, by namespace.
+    /// Lists each namespace that has taken part in a move, with the role that each involved group
+    /// has recorded for it, such as source or target.
     async fn roles(
         &self,
         within: Duration,
     ) -> Result<BTreeMap<ShardKey, Vec<(GroupId, Role)>>, MoveError> {
+        // Requests need a namespace. This one is a placeholder, and is addressed to each group in
+        // turn.
         let any = ShardKey::new(SYSTEM_ORG, "moves").expect("both names are valid");
         let (mover, status) = (self.mover(&any, within), self.kv.session().backend().status());
         let groups: Vec<_> = status.active_groups().map(|group| group.group).collect();
@@ -177,11 +184,13 @@ impl Moves {
                 let (shard, options) = (any.in_group(group), ReadOptions::default().within(within));
                 let listing: Listing =
                     match self.kv.ask(&shard, survey::PLACEMENTS, &(&after,), options).await {
+                        // A node of release 0.1.5 lacks the query, so get the listing with a write.
                         Err(KvReadError::Refused(Refusal::UnknownKind { .. })) => {
                             mover.perform(group, &Action::List { after }).await?
                         }
                         listing => listing?,
                     };
+                // Only a full page can have a successor, which starts after its last namespace.
                 after = listing.get(LISTING_MAX - 1).map(|(last, _)| last.clone());
                 for (shard, role) in listing {
                     roles.entry(shard).or_default().push((group, role));

@@ -1,4 +1,7 @@
 //! The extensions of a machine.
+//!
+//! An *extension* is a service, such as locks or events, that adds operations to the store's state
+//! machine. It keeps its data in its own numbered tables within each namespace.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -56,7 +56,8 @@ pub(crate) fn read_answer(answer: &[u8]) -> Option<u64> {
     answer.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// A version of the rules that this program has not registered.
+/// The error for a version of the application's validation rules that this program has not
+/// registered.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "rules version {version} is not registered in this program, which has: {}; register it on all \
@@ -65,9 +66,11 @@ pub(crate) fn read_answer(answer: &[u8]) -> Option<u64> {
 )]
 pub(crate) struct UnregisteredRules {
     version: u32,
+    /// The versions that this program has registered.
     known: Vec<u32>,
 }
 
+/// Formats version numbers for an error message.
 fn list(versions: &[u32]) -> String {
     let versions: Vec<_> = versions.iter().map(u32::to_string).collect();
     if versions.is_empty() { "none".into() } else { versions.join(", ") }

@@ -1,4 +1,8 @@
 //! Raises the revisions of a group above all that a lost timeline can have issued.
+//!
+//! A restore or a recovery may lose writes, and so begins a new *timeline*. Clients may have seen
+//! the revisions of the lost writes, so all namespaces *jump* to a *floor* above them. The floor
+//! comes from a clock. The *coarse* clock ticks more slowly, and so gives shorter numbers.
 
 use std::sync::PoisonError;
 use std::time::UNIX_EPOCH;
@@ -28,17 +32,19 @@ const COARSE_TICK_MICROS: u64 = 20;
 /// headroom for further revisions below 10^14.
 const COARSE_MAX: u64 = 90_000_000_000_000;
 
-/// The group's revisions are already too high for the coarse clock, which `--short-revisions`
-/// selects.
+/// The error when the group's revisions are too high for `--short-revisions`, which promises
+/// revisions below 10^14.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the data has reached revision {highest}, and revisions must never fall; omit --short-revisions"
 )]
 pub(crate) struct RevisionTooHigh {
+    /// The highest revision that the group has reached.
     highest: u64,
 }
 
-/// Refuses a jump whose revisions would have too many digits.
+/// Checks, before `timeline` begins, that its revisions stay short if `clock` is the coarse one.
+/// `world` is the state of all namespaces of the group.
 pub(crate) fn check(
     world: &World,
     timeline: &Timeline,

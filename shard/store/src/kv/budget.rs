@@ -11,6 +11,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
+    /// Creates the budget of an empty page that may hold up to `keys` keys.
     pub(crate) fn new(keys: usize) -> Self {
         Self { keys, bytes: PAGE_BYTES_MAX }
     }
@@ -27,12 +28,15 @@ impl Budget {
         self.keys == 0 || self.bytes == 0
     }
 
+    /// Charges an entry to the page, which must not be full yet. The last entry may exceed the byte
+    /// limit, so that even a very large entry fits in a page.
     pub(crate) fn take(&mut self, entry: &Entry) {
         self.keys -= 1;
         self.bytes = self.bytes.saturating_sub(entry.key.len() + entry.value.len());
     }
 
-    /// Returns the token for the next page, or `None` if this page is not full.
+    /// Returns the token with which the scan continues after `entries`, the finished page. Returns
+    /// `None` if the page is not full, because the scan has then reached its end.
     pub(crate) fn token(&self, entries: &[Entry]) -> Option<PageToken> {
         let last = entries.last().filter(|_| self.is_spent())?;
         Some(PageToken::new(last.key.clone()))

@@ -167,12 +167,13 @@ impl PageToken {
 
     /// Creates a token that resumes an organisation scan after all keys of `shard`.
     pub fn after_namespace(shard: &ShardKey) -> Self {
+        // This is the greatest possible key, so no key of the namespace follows it.
         Self::in_org(shard, &[u8::MAX; KEY_BYTES_MAX])
     }
 
     /// Creates a token that resumes an organisation scan after `key` in `shard`.
     pub(crate) fn in_org(shard: &ShardKey, key: &[u8]) -> Self {
-        // A name holds no zero byte.
+        // A namespace's name contains no zero byte, so that byte can separate it from the key.
         Self([shard.namespace().as_bytes(), &[0], key].concat().into())
     }
 

@@ -1,4 +1,7 @@
 //! Reads a page of keys as it was at an earlier revision, by undoing the retained changes.
+//!
+//! A node *retains* the recent changes of each namespace in memory, each with the row that it
+//! replaced. A *row* is the stored form of a key and its value.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -22,8 +25,11 @@ pub(crate) fn undone<'a>(
 ) -> Option<BTreeMap<&'a [u8], Option<RowView<'a>>>> {
     let mut rows = BTreeMap::new();
     if revision < view.revision() {
+        // A restore makes the revision jump. Changes from before a jump cannot be undone.
         let from = view.state.jumps.start(revision + 1)?;
         let later = view.state.retained.after(from - 1)?;
+        // The changes come oldest first. So the first change of a key has replaced the row that the
+        // key had at `revision`.
         for change in later.filter(|it| it.table == TABLE && wanted(it.after.key())) {
             rows.entry(change.after.key()).or_insert_with(|| change.before.as_ref().map(Row::view));
         }
@@ -31,10 +37,13 @@ pub(crate) fn undone<'a>(
     (revision <= view.revision()).then_some(rows)
 }
 
-/// Returns the page of `scan` as of `revision`, or `None` if [`undone`] cannot go back to it.
+/// Returns the page of `scan` as of `revision`. Returns `None` if the namespace has not reached
+/// that revision, or no longer retains the changes since.
 pub(crate) fn page(view: ShardView<'_>, scan: &Scan, revision: u64) -> Option<Page> {
     let bounds @ (from, to) = scan.bounds(scan.token().map(|token| &token.as_bytes()[..]));
     let undone = undone(view, revision, |key| RangeBounds::<[u8]>::contains(&bounds, key))?;
+    // The page merges two sorted sequences: the current rows of the keys that have not changed
+    // since `revision`, and the earlier rows of the changed keys that existed then.
     let unchanged = view.range(TABLE, from, to).filter(|(key, _)| !undone.contains_key(key));
     let earlier = undone.iter().filter_map(|(key, row)| Some((*key, (*row)?)));
     let (mut unchanged, mut earlier) = (unchanged.peekable(), earlier.peekable());

@@ -139,7 +139,10 @@ pub(crate) fn write_prefix_deleted(answer: &mut Vec<u8>, revision: u64, removed:
     envelope::write_body(answer, &(revision, removed, more));
 }
 
-/// Returns whether the body of a reply reports that a condition failed and no step ran.
+/// Returns whether the body of a reply reports that a condition failed and nothing ran.
+///
+/// That is a conditional put or delete, or a transaction that has no `otherwise` steps to run when
+/// its conditions fail.
 #[inline]
 pub(crate) fn is_failed_compare(body: &[u8]) -> bool {
     /// The end of the reply to a failed transaction without steps: MessagePack for `false` and an
@@ -148,6 +151,8 @@ pub(crate) fn is_failed_compare(body: &[u8]) -> bool {
     match body {
         [tag::COMPARE_FAILED, ..] => true,
         [tag::TRANSACTION, body @ ..] if body.ends_with(&FAILED_WITHOUT_STEPS) => {
+            // A value within a result can end with the same bytes. So confirm that the body is
+            // `(revision, succeeded, results)` with at most 0 results.
             decode::<(u64, bool, Bounded<EncodedResult<'_>, 0>)>(body).is_ok()
         }
         _ => false,

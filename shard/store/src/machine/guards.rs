@@ -34,6 +34,7 @@ type Run<'a> = &'a mut dyn FnMut(&BatchFrame, &[u8], &Context) -> Vec<u8>;
 /// Returns whether an operation is the no-op write that clients up to release 0.1.5 send to raise
 /// the protocol version of an idle group. Old logs contain it.
 fn is_probe(operation: &[u8]) -> bool {
+    // It deletes at most zero keys.
     operation == Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode()
 }
 
@@ -131,12 +132,16 @@ impl Guards {
         self.version(command).map(drop).map_err(|it| it.to_string())
     }
 
-    /// As [`StateMachine::admits`].
+    /// Checks, before this node proposes a command, that all members would decode it the same way.
+    /// Implements [`StateMachine::admits`]. Frames that are no commands of the database pass.
     pub fn admits(&self, frame: &Frame) -> Result<(), String> {
         let Some(command) = self.command_in(frame).map_err(|error| error.to_string())? else {
             return Ok(());
         };
         let own = self.own();
+        // `own` describes the database in this program. Version 1 needs no activation. A later
+        // version must wait until the members have announced their versions, and the group has
+        // activated one.
         if own.version() > 1 && self.version(command).map_err(|it| it.to_string())?.is_none() {
             return Err(format!(
                 "{NOT_ACTIVE}not all members have announced the database's version"

@@ -1,4 +1,7 @@
 //! Determines from a reply whether the store has applied an operation.
+//!
+//! Consensus can accept a frame whose operation the store then refuses, so only the reply shows
+//! whether anything has changed.
 
 use quorate_replicator::{ErrorKind, Frame, Reply};
 
@@ -34,6 +37,8 @@ impl Outcome {
     pub fn of(frame: &Frame, reply: &Reply) -> Self {
         match (reply, operation_of(&frame.payload)) {
             (Reply::Known(answer), _) => Self::of_answer(&frame.payload, answer),
+            // The store may have refused an empty payload, or one that starts with `VERSION`, the
+            // first byte of all its operations.
             (Reply::Forgotten, [] | [VERSION, ..]) => Self::Unknown,
             // The payload is not a store operation. It can only belong to a state machine that
             // wraps the store, so the store cannot have refused it.
@@ -41,17 +46,23 @@ impl Outcome {
         }
     }
 
+    /// Classifies `answer`, the encoded reply to a frame with this `payload`.
     #[inline]
     pub(crate) fn of_answer(payload: &[u8], answer: &[u8]) -> Self {
+        // The store puts this header before the stored reply of an idempotency key.
         if answer.starts_with(&[VERSION, REPEATED]) {
             return Self::Repeated;
         }
+        // Only key-value operations have conditions. Another service's reply may have the same
+        // bytes by chance.
         let is_of_keys = || {
             envelope::open_op(operation_of(payload)).is_ok_and(|(it, _)| kind::ALL.contains(&it))
         };
         match envelope::open_answer(answer) {
             Ok(Err(refusal)) => Self::Refused(refusal),
             Ok(Ok(body)) if reply::is_failed_compare(body) && is_of_keys() => Self::CompareFailed,
+            // `Err` means that the reply is not in the store's format, so it is no refusal of the
+            // store.
             Ok(Ok(_)) | Err(_) => Self::Applied,
         }
     }

@@ -65,7 +65,11 @@ enum Nesting {
 
 type Visited<'de, V> = Result<<V as Visitor<'de>>::Value, Error>;
 
-/// Defines `Deserializer` methods that all call `visit` with the same `Wanted` variant.
+/// Defines `Deserializer` methods that all call `visit` with the same `Wanted` variant, which says
+/// what kind of value the type has asked for.
+///
+/// The input is the variant, a colon, and the method names. Parentheses after a name list the types
+/// of the method's extra arguments, which it ignores.
 macro_rules! wanting {
     ($wanted:ident: $($method:ident $(($($unused:ty),+))?)+) => {
         $(fn $method<V: Visitor<'de>>(self, $($(_: $unused,)+)? visitor: V) -> Visited<'de, V> {

@@ -1,4 +1,5 @@
-//! A branch's cache of how many rows each of its subtrees has counted.
+//! A cache, in each branch of a table's B-tree, of how many rows under each child pass the test of
+//! `ShardView::count`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
@@ -15,6 +16,7 @@ const UNKNOWN: usize = usize::MAX;
 pub(super) struct ChildCounts(OnceLock<Box<[AtomicUsize]>>);
 
 impl ChildCounts {
+    /// Returns the cached count of the child at index `child`, if there is one.
     pub(super) fn get(&self, child: usize) -> Option<usize> {
         Some(self.0.get()?[child].load(Relaxed)).filter(|count| *count != UNKNOWN)
     }
@@ -26,6 +28,7 @@ impl ChildCounts {
         self.0.get_or_init(unknown)[child].store(count, Relaxed);
     }
 
+    /// Invalidates the count of the child at index `child`, for a write to that child.
     #[inline]
     pub(super) fn forget(&mut self, child: usize) {
         if let Some(counts) = self.0.get_mut() {

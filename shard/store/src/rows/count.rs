@@ -9,7 +9,8 @@ use super::Rows;
 use super::node::{Node, end_of, prefetch_cells, start_of};
 use super::row::RowView;
 
-/// The result of [`ShardView::count`](crate::ShardView::count).
+/// The result of [`ShardView::count`](crate::ShardView::count), which counts the rows of a range
+/// that pass a test, and may stop early to limit its work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Count<'a> {
@@ -19,20 +20,27 @@ pub struct Count<'a> {
     pub next: Option<&'a [u8]>,
 }
 
+/// The state of one count, during its descent through the tree.
 struct Counter {
+    /// Decides whether a row counts.
     test: fn(RowView<'_>) -> bool,
+    /// The number of rows so far that pass `test`.
     rows: usize,
+    /// How many more rows may be tested. Rows that a cached count covers are free.
     visits_left: usize,
 }
 
 impl Rows {
-    /// See [`ShardView::count`](crate::ShardView::count).
+    /// Counts the rows in a range that pass `test`, and stops early after testing about
+    /// `visits_max` rows. The tree caches the counts, so every call on a table must pass the same
+    /// `test`.
     pub(crate) fn count(
         &self,
         (from, to): (Bound<&[u8]>, Bound<&[u8]>),
         test: fn(RowView<'_>) -> bool,
         visits_max: usize,
     ) -> Count<'_> {
+        // Allow at least one visit, so that every call makes progress.
         let mut counter = Counter { test, rows: 0, visits_left: visits_max.max(1) };
         let next = counter.add(&self.root, from, to).break_value();
         Count { rows: counter.rows, next }
@@ -52,7 +60,9 @@ impl Counter {
             Node::Branch(branch) => branch,
             Node::Leaf(leaf) => {
                 let cells = leaf.items().get(start_of(leaf, from)..end_of(leaf, to));
+                // The slice is `None` if `to` is before `from`.
                 let cells = cells.unwrap_or_default();
+                // Stop only between leaves, so the last leaf may exceed the budget.
                 if let (Some(first), 0) = (cells.first(), self.visits_left) {
                     return ControlFlow::Break(first.row.key());
                 }
@@ -66,6 +76,8 @@ impl Counter {
         for index in first..=last {
             let from = if index == first { from } else { Bound::Unbounded };
             let to = if index == last { to } else { Bound::Unbounded };
+            // The cache holds the counts of whole children, so it applies only if no bound cuts
+            // this child.
             let is_whole = (from, to) == (Bound::Unbounded, Bound::Unbounded);
             let before = self.rows;
             if is_whole && let Some(known) = branch.counts.get(index) {

@@ -1,4 +1,7 @@
 //! The nodes of the tree, and how they split and merge.
+//!
+//! The tree is the B-tree of one table. A leaf holds *cells*, each with one row. A branch holds its
+//! children, and the *separator* keys between them.
 
 use std::ops::Bound;
 
@@ -292,11 +295,15 @@ impl Branch {
         }
     }
 
+    /// Merges the child at `index` with a neighbour if it has become too small. Splits the result
+    /// again if that is too large.
     fn merge_if_small(&mut self, index: usize) {
         if self.children[index].len() < NODE_MIN {
+            // Use the left neighbour, or the right one for the first child.
             let left = index.saturating_sub(1);
             let (separator, right) = (self.separators.remove(left), self.children.remove(left + 1));
             self.children[left].merge(separator, right);
+            // The children have shifted, so drop the row counts that are cached by index.
             self.counts = ChildCounts::default();
             self.split_if_full(left);
         }

@@ -13,12 +13,18 @@ pub(crate) const PREFETCH_KEYS: usize = 16;
 
 /// Looks up at most [`PREFETCH_KEYS`] keys, each in its table, and so loads their nodes and rows
 /// into the CPU's cache.
+///
+/// Returns the cell, the entry in a leaf, of each key in order. The result is `None` for a missing
+/// key, and for the unused places of the array.
 pub(crate) fn prefetch<'a, 'k>(
     mut keys: impl Iterator<Item = (&'a Rows, &'k [u8])>,
 ) -> [Option<&'a Cell>; PREFETCH_KEYS] {
+    // Each search is a key, and the tree node that its descent has reached.
     let mut searches: [_; PREFETCH_KEYS] =
         std::array::from_fn(|_| keys.next().map(|(rows, key)| (&rows.root, key)));
     let mut candidates: [&[Cell]; PREFETCH_KEYS] = Default::default();
+    // Descend all trees by one level per pass, until every search is at a leaf. The leaf names the
+    // candidates: the cells that may have the key.
     let mut is_searching = true;
     while std::mem::take(&mut is_searching) {
         searches.iter().flatten().for_each(|(node, _)| node.prefetch());
@@ -29,7 +35,8 @@ pub(crate) fn prefetch<'a, 'k>(
             }
         }
     }
-    // The binary searches among the candidates advance in step, too.
+    // Run a binary search among each key's candidates. Each pass first loads the middle rows of all
+    // searches, and then halves each search.
     let mut found = [None; PREFETCH_KEYS];
     while candidates.iter().any(|cells| !cells.is_empty()) {
         prefetch_cells(candidates.iter().filter_map(|cells| cells.get(cells.len() / 2)));

@@ -79,6 +79,7 @@ impl Row {
     /// a cache line with the `Arc`'s reference count.
     #[inline]
     pub(crate) fn prefetch(&self) {
+        // `black_box` keeps the compiler from removing these unused reads.
         std::hint::black_box((self.0.first().copied(), self.0.last().copied()));
     }
 

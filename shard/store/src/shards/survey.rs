@@ -1,7 +1,9 @@
-//! The queries with which an administrator reads a group's size and its moved namespaces.
+//! *Surveys*: the queries with which an administrator reads a group's size and its moved
+//! namespaces.
 //!
-//! Each query has the kind number of an operation that returns the same answer. Clients fall back
-//! to that operation with nodes of release 0.1.5, which lack the queries.
+//! Every query and write operation starts with a number, its *kind*. Each survey reuses the kind of
+//! a write that returns the same answer. Clients fall back to that write with nodes of release
+//! 0.1.5, which lack the queries.
 
 use bytes::Bytes;
 use quorate_replicator::ShardKey;
@@ -19,14 +21,17 @@ pub(crate) const SIZE: u16 = state_limit::KIND;
 /// [`Listing`](action::Listing).
 pub(crate) const PLACEMENTS: u16 = action::KIND;
 
-/// For servers: returns whether a query needs the right `admin` on all namespaces.
+/// Returns whether an encoded query is a survey. A server must then check that the client has the
+/// right `admin` on all namespaces.
 pub fn is_survey(query: &[u8]) -> bool {
     matches!(envelope::open_op(query), Ok((SIZE | PLACEMENTS, _)))
 }
 
+/// Answers a query for which `is_survey` holds. `world` is the state of the group.
 pub(crate) fn answer(world: &World, query: &[u8]) -> Result<Bytes, Refusal> {
     Ok(match envelope::open_op(query)? {
         (SIZE, _) => envelope::encode_answer(&(world.bytes(), world.bytes_max())),
+        // The only other survey is `PLACEMENTS`.
         (_, body) => {
             let (after,): (Option<ShardKey>,) = envelope::decode_body(body)?;
             envelope::encode_answer(&world.placements.list(after.as_ref(), LISTING_MAX))

@@ -1,5 +1,8 @@
 //! Keeps a command out of the log unless all members would decode it the same way.
 //!
+//! Members *announce* the versions of their replicated types, and the group then makes one version
+//! *active*. Until then, a command must not use anything that the active version lacks.
+//!
 //! Only the node that receives a command runs these checks. Their results are not replicated, so
 //! they may differ between versions of the program.
 
@@ -16,19 +19,23 @@ use super::schema::{Mismatch, Schema};
 use super::wire::{ACTIVATE, COMMAND, COMPLETE_EFFECT, read_command};
 use crate::envelope::{decode_body, open_op};
 
-/// Why a node keeps an operation out of the log.
+/// Why a node refuses to propose an operation of a replicated type.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdmissionError {
     #[error(transparent)]
     UnknownType(#[from] UnknownType),
+    /// The activation is of the older kind that runs no migrations, but the new version has one.
     #[error(
         "this activation would skip the migration of type `{name}`; upgrade the operator's program"
     )]
     SkipsMigration { name: &'static str },
+    /// The command is for a value that checkpoints cannot store.
     #[error("{0}; correct the program, or remove the value")]
     Unstorable(#[source] Box<Unstorable>),
+    /// This node's own program cannot read all fields of the command.
     #[error(transparent)]
     Fields(#[from] FieldCheckError),
+    /// This node understands the command, but other members may not understand `part` of it.
     #[error("{NOT_ACTIVE}not all members have announced {part} in the commands of type `{name}`")]
     Unannounced { name: &'static str, part: UnknownPart },
 }
@@ -36,10 +43,13 @@ pub(crate) enum AdmissionError {
 /// A part of a command that a member may not understand if it still runs the type's active version.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnknownPart {
+    /// The application says that this version, which is not active yet, has introduced the command.
     #[error("the additions of version {0}")]
     Version(u32),
+    /// The active version may not know this field.
     #[error("the field `{name:.128}`")]
     Field { name: String },
+    /// A variant, a number or the type of a field does not fit the active version's schema.
     #[error(transparent)]
     Schema(#[from] Mismatch),
     #[error(transparent)]
@@ -74,7 +84,10 @@ pub(crate) fn check(
     }
 }
 
-/// Checks that all members read an encoded command alike.
+/// Checks that all members decode an encoded command the same way: first this node, and then a
+/// member that runs the active version.
+///
+/// `own` is the type as this program has it, and `types` has what the group has activated.
 pub(crate) fn check_command(
     own: &Type,
     types: &GroupTypes,

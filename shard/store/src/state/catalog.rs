@@ -182,9 +182,12 @@ pub(crate) enum NotActive {
 }
 
 /// A value that checkpoints cannot store.
+///
+/// The value belongs to a replicated type, and fails to encode, or does not decode to itself.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{} cannot be stored: {:.500}", describe(.id), .cause.to_string())]
 pub(crate) struct Unstorable {
+    /// The value's namespace, and the name of its type.
     pub(super) id: ValueId,
     #[source]
     pub(super) cause: ImageError,
@@ -241,7 +244,8 @@ impl GroupTypes {
         usage.values().any(|it| !it.namespaces.is_empty())
     }
 
-    /// Returns up to `max` namespaces that have a value of the type `name`.
+    /// Returns up to `max` namespaces that have a value of the type `name`, in order. The list
+    /// starts behind the namespace `after`, or at the beginning.
     pub(crate) fn namespaces(
         &self,
         name: &'static str,

@@ -1,4 +1,7 @@
 //! Writes the catalog and the changed values to a checkpoint.
+//!
+//! A *value* is the instance of a replicated type in one namespace. The *catalog* records which
+//! versions of the types the group uses.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, PoisonError, Weak};
@@ -23,26 +26,36 @@ use crate::{envelope, legacy};
 /// What the apply thread keeps about the types of its group.
 #[derive(Debug)]
 pub(crate) struct TypesState {
+    /// The part that readers on other threads share, including the catalog.
     pub(crate) group: Arc<GroupTypes>,
     /// The position that precedes the frames of the current batch.
     pub(crate) before_batch: Position,
+    /// Tracks the running call of the application's code, to name it after a panic, and the calls
+    /// to skip.
     pub(crate) steps: Steps,
+    /// The latest calls of the application's code, for diagnostics.
     pub(crate) recent: RecentSteps,
     /// The protocol version of the restored checkpoint, or 0.
     pub(crate) restored_under: u8,
     /// For each type, how this program's definition differs from the values in the restored
     /// checkpoint.
     pub(crate) edits: Vec<Edit>,
+    /// The values that have changed since the last stored checkpoint, which a single node saves for
+    /// the next build of its program.
     pub(crate) unstored: Unstored,
-    /// The encoding of the marked values in checkpoints.
+    /// The encoding in checkpoints of all values that are not in plain MessagePack. It depends on
+    /// the protocol version.
     pub(super) marked: Encoding,
     /// The types that become active at the end of the current batch.
     pub(super) defined: Vec<(String, Definition, Shape)>,
     /// The values that have changed or gone since the last checkpoint.
     changed: BTreeMap<ValueId, Arc<Shard>>,
+    /// The values as of the last checkpoint, shared with the thread that stores checkpoints.
     pub(super) stored: Arc<Mutex<Stored>>,
-    /// Turn the restored checkpoint into the one that this program would have written.
+    /// The pairs that this program encodes differently from the restored checkpoint. The next
+    /// checkpoint includes them, so that it equals the one that this program would have written.
     pub(super) corrections: Vec<Pair>,
+    /// Receives the result of reading back the checkpoint that has begun last.
     review: Weak<OnceLock<Result<Digests, Box<dyn std::error::Error + Send + Sync>>>>,
 }
 

@@ -1,4 +1,7 @@
 //! Converts between the encoding of a type and any other serde format, for gateways.
+//!
+//! A *gateway* is a server that accepts requests in another format, such as JSON over HTTP. A
+//! *codec* does the conversion for one Rust type, which the gateway need not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,8 @@
-//! Reports to the host which stored fields a new build of the program would lose.
+//! Reports which stored fields a new build of the program would lose. The node uses the report, an
+//! `Edit`, to decide whether the build may start.
+//!
+//! A type's *shape* is its version, command schema and default value. A *path* names a field within
+//! a value, as in `users.*.mail`. A type lists the fields that it drops on purpose in `REMOVED`.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +12,18 @@ use super::catalog::Catalog;
 use super::losses::{Content, Losses};
 use super::registry::Type;
 
-/// Compares the type `own` with its values in a checkpoint. Returns `None` if the checkpoint's
-/// `catalog` has no active version of the type.
+/// Reports how `own`, a replicated type as this program has it, differs from its values in a
+/// checkpoint. `losses` has the differences that were found while the values were restored.
+///
+/// Returns `None` if the checkpoint's `catalog` has no active version of the type.
 pub(super) fn of_checkpoint(own: &Type, catalog: &Catalog, losses: Losses) -> Option<Edit> {
     let (version, shape) = (catalog.active.get(own.name)?.version, catalog.shape(own.name));
     let is_active = shape.is_some_and(|it| it.hash == own.shape.hash);
     Some(judge(own, (version, shape.and_then(|it| it.default.as_deref())), is_active, losses))
 }
 
-/// Classifies the `losses` of a type: harmless, declared in `REMOVED`, or lost by accident.
+/// Classifies the `losses`, the stored fields that this program's type `own` does not write back:
+/// harmless, declared in `REMOVED`, or lost by accident.
 ///
 /// `version` and `default` are the type's version and default value when the values were stored.
 /// `is_active` is whether the group has already activated this program's shape of the type.
@@ -33,6 +40,7 @@ pub(super) fn judge(
         false if own.version() > version => Program::NewVersion,
         false => Program::Other,
     };
+    // Find the dropped fields in the old default value too, to learn the default of each.
     let mut of_default = Losses::default();
     if let Some((default, Ok(value))) = default.map(|it| (it, (own.create)(Some(it)))) {
         of_default.add(own, (default, &Default::default()), &*value);
@@ -50,16 +58,20 @@ pub(super) fn judge(
         };
         let paths: &mut BTreeSet<_> = match loss.is_declared {
             _ if is_blank => continue,
+            // The struct still has the field, but does not serialise it.
             Some(true) => &mut edit.unwritten,
-            // The active shape lacks this field, so only a program that was never activated can
-            // have written it.
+            // This program has the active shape and lacks the field. So only a program that was
+            // never activated can have written the field, and dropping it loses nothing that the
+            // group uses.
             Some(false) if is_active => continue,
             _ if own.has_removed(&path, version) => &mut edit.removed,
             _ => &mut edit.lost,
         };
         paths.insert(path);
     }
+    // The Rust code that would declare the lost fields as removed, for the error message.
     edit.removal = own.removal(&edit.lost, version);
+    // The fields that this program writes more often than the stored values have them.
     edit.filled = losses.surplus.into_iter().filter(|it| it.1 > 0).map(|it| it.0).collect();
     edit
 }

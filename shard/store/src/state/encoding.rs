@@ -76,6 +76,8 @@ impl Encoding {
         self,
         value: &T,
     ) -> Result<Vec<u8>, EncodeError> {
+        // There is no size limit. `echo` decodes bytes as `T` and encodes them again, which shows
+        // the encoder which collections forget their order, and so must be sorted.
         self.encode_with(value, usize::MAX, &echo::<T>)
     }
 
@@ -149,12 +151,15 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_nested(bytes, ANSWER_DEPTH_MAX)
 }
 
+/// Decodes a value that may be nested up to `depth` levels. A first byte `MARK` selects the marked
+/// encoding, which also preserves nested options. Other bytes are plain MessagePack.
 pub(super) fn decode_nested<T: DeserializeOwned>(
     bytes: &[u8],
     depth: usize,
 ) -> Result<T, DecodeError> {
     let decoded = match bytes {
         [MARK, marked @ ..] => decode_marked(marked, depth),
+        // `rmp-serde` already fails on reaching its limit, so allow one more level.
         plain => msgpack::decode_first(plain, depth + 1),
     };
     decoded.map_err(|error| match error {

@@ -1,4 +1,5 @@
-//! Plugs the values into the shard: their table, rights, queries and deadlines.
+//! Plugs the values of replicated types into a namespace: their table, rights, queries and
+//! deadlines.
 
 use std::ops::RangeInclusive;
 
@@ -26,6 +27,8 @@ pub(crate) struct TypesExtension(pub(crate) Registry);
 /// Why this program cannot apply an operation as the other members do.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnknownOperation {
+    /// The program lacks the type. It needs the type as long as the log has commands to replay for
+    /// it.
     #[error("{0}, at least until a checkpoint covers its last command")]
     Type(#[from] UnknownType),
     #[error(
@@ -34,14 +37,20 @@ pub(crate) enum UnknownOperation {
         .source.to_string()
     )]
     Command { name: &'static str, source: DecodeError },
+    /// The program would silently ignore a field of the command.
     #[error(transparent)]
     Field(#[from] HiddenField),
+    /// The operation activates a version of the type that has something which this program lacks.
     #[error(transparent)]
     Definition(Box<Incompatible>),
 }
 
 impl TypesExtension {
     /// Checks that this program can apply an operation as the other members do.
+    ///
+    /// `kind` and `body` are the operation of a replicated type. A command must decode without
+    /// losing a field. An activation must name only versions, commands and fields that this program
+    /// has.
     pub(crate) fn check_known(
         &self,
         types: &TypesState,
@@ -49,6 +58,7 @@ impl TypesExtension {
         body: &[u8],
     ) -> Result<(), UnknownOperation> {
         let check = |name, definition: &Definition, shape: Option<&Shape>| {
+            // A group with a single member may drop commands, since no other member can send them.
             let is_alone = types.group.catalog().is_alone();
             let checked = self.0.check(name, definition, shape, is_alone);
             checked.map_err(|error| UnknownOperation::Definition(Box::new(error)))
@@ -58,10 +68,14 @@ impl TypesExtension {
             COMMAND | COMPLETE_EFFECT => {
                 let Some((name, command)) = wire::read_command(kind, body) else { return Ok(()) };
                 let own = self.0.get(name)?;
+                // `since` decodes the command. Only its success matters, not the version that it
+                // returns.
                 (own.since)(command)
                     .map_err(|source| UnknownOperation::Command { name: own.name, source })?;
                 Ok(hidden_fields::check(own, types, command)?)
             }
+            // Both kinds activate a version. `DEFINE` also has its shape: the command schema and
+            // the default value.
             ACTIVATE => decode_body(body)
                 .map_or(Ok(()), |(name, definition)| check(name, &definition, None)),
             DEFINE => wire::read_definition(body)

@@ -21,6 +21,7 @@ use crate::msgpack::{Form, Outline};
      {LACKS_FIELD}{field}`"
 )]
 pub(crate) struct HiddenField {
+    /// The name of the replicated type.
     name: &'static str,
     field: String,
 }

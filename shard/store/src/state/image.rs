@@ -193,8 +193,14 @@ impl Image {
         Self::compare([None, Some(self)], None, &mut add).map(|()| pairs)
     }
 
-    /// Checks that this program can restore the fields and the `changed` pairs as they are.
+    /// Checks that this program can restore the value: decoding and encoding it again must give the
+    /// same content.
+    ///
+    /// `changed` has the map entries that have changed since the last checkpoint. To save time, the
+    /// check first tries only those and the fields. A result of `Some` names a part whose encoding
+    /// varies although nothing is lost, such as a hash table that the encoder has not recognised.
     pub(super) fn read_back(&self, mut changed: Pairs) -> Result<Option<Unstable>, ImageError> {
+        // Decodes a value, and encodes it as pairs again.
         let reload = |fields: &[u8], entries: &Arc<Pairs>| {
             (self.reload)(fields, entries, self.encoding)?.finish()?.pairs()
         };
@@ -204,17 +210,21 @@ impl Image {
             if *pairs == again {
                 return Ok(None);
             }
+            // The bytes differ, but perhaps only in the order of a hash table. The older encodings
+            // have their own test for that, which cannot name the field that differs.
             if self.encoding != Encoding::Marked {
                 let joined = |pairs: &Pairs| pairs.values().flatten().copied().collect::<Vec<_>>();
                 let is_same = protocol_5::is_read_back(&joined(&pairs), &joined(&again));
                 return if is_same { Ok(None) } else { Err(ImageError::Changes) };
             }
+            // Compare the two values as single encodings, with the entries of their maps in place.
             let whole = |pairs: &Pairs| with_entries(&fields_of(pairs), pairs);
             let echo = |bytes: &[u8]| {
                 catching(|| whole(&reload(bytes, &Arc::default()).ok()?).ok()).ok()?
             };
             difference::check(&whole(&pairs)?, &whole(&again)?, &echo).map_err(ImageError::Value)
         };
+        // Add all chunks of the encoded fields.
         changed.extend((0..).map_while(|number| self.chunk(number)).map(|it| (it.key, it.value)));
         // The type may fail to decode without its unchanged entries, so retry with all pairs.
         check(changed).or_else(|_| check(self.pairs()?))
@@ -233,7 +243,8 @@ impl fmt::Debug for Image {
     }
 }
 
-/// Returns the encoding of a stored value, and the bytes to pass to [`decode_joined`].
+/// Joins the checkpoint pairs of one value. Returns the value's encoding, and the bytes to pass to
+/// [`decode_joined`]. Those bytes include the entries of its maps, except in the plain encoding.
 ///
 /// `marked` is the variant of the marked encoding that this checkpoint uses. A value's own bytes
 /// show only whether it is plain or marked.
@@ -261,6 +272,10 @@ fn joined<'a>(fields: &'a [u8], entries: &Pairs) -> Result<Cow<'a, [u8]>, Decode
     }
 }
 
+/// Decodes a stored value from the bytes that `whole` has returned.
+///
+/// In the plain encoding, those bytes have only a number for each `Map`, which then looks up its
+/// content in `entries`. The marked encoding has the content in place, and ignores `entries`.
 pub(super) fn decode_joined<T: DeserializeOwned>(
     whole: &[u8],
     entries: &Arc<Pairs>,

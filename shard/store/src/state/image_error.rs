@@ -1,4 +1,7 @@
 //! The error of storing a value in a checkpoint.
+//!
+//! A *value* is the instance of a replicated type in one namespace. A checkpoint stores its fields
+//! as one encoding, and each entry of a `Map` separately.
 
 use super::encoding::error::{DecodeError, EncodeError};
 use super::panics::Panic;
@@ -20,7 +23,8 @@ pub enum ImageError {
     /// field differs.
     #[error("decoding changes it, so its `Serialize` and `Deserialize` do not match")]
     Changes,
-    /// An entry of a [`Map`](super::Map) has changed after a checkpoint froze the map.
+    /// An entry of a [`Map`](super::Map) has changed after a checkpoint took its copy of the map.
+    /// The copy holds clones of the entries, so the entry must share mutable data with its clone.
     #[error(
         "the entry `{path}` of a `Map` shares something mutable with its clones, and so has \
          changed in the last checkpoint; keep plain data in a `Map`"

@@ -1,4 +1,7 @@
 //! The errors when this program lacks a type that its group uses, or a part of that type.
+//!
+//! A group records the *active definition* of each replicated type: the version and the commands
+//! that it accepts. A program that lacks any of them could not apply the group's log.
 
 use super::encoding::error::DecodeError;
 use crate::envelope::refusal::Refusal;
@@ -23,8 +26,10 @@ impl From<UnknownType> for Refusal {
 /// Why this program cannot run the active definition of a type.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Incompatible {
+    /// The program lacks `part` of the type `name`.
     #[error("the group uses {part} of type `{name}`, which this program lacks; {advice}")]
     Lacks { name: &'static str, part: Part, advice: Advice },
+    /// The program cannot decode the recorded default value, from which each new value starts.
     #[error(
         "this program cannot decode the first value of `{name}`: {:.200}; {ADD_DEFAULTS}",
         .source.to_string()
@@ -39,6 +44,7 @@ pub(crate) enum Part {
     Version(u32),
     #[error("the command `{name:.64}`")]
     Command { name: String },
+    /// A field or a nested variant of a command.
     #[error("`{path:.200}` in the commands")]
     WithinCommand { path: String },
 }
@@ -46,17 +52,23 @@ pub(crate) enum Part {
 /// What the author of the program can do about a missing [`Part`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Advice {
+    /// The program has an older version of the type than the group.
     #[error("run the newest version of the program")]
     Upgrade,
     /// Keep the field, or declare its removal. `lines` is the Rust code of that declaration.
     #[error("{keep}; to drop it, declare that in `impl Replicated`: `{lines}`")]
     DeclareRemoval { keep: KeepName, lines: String },
+    /// A new version on a single node may drop a command, but only if serde shows the variants of
+    /// `Command`.
     #[error("keep `Command` an ordinary enum")]
     KeepEnum,
+    /// A new version drops a command, but the group has other members.
     #[error("keep it, because other members of a cluster may still send it")]
     KeepForMembers,
+    /// A single node drops a variant without a new version.
     #[error("{0}; to drop it, raise `VERSION`")]
     RaiseVersion(KeepName),
+    /// A member of a cluster drops a variant without a new version.
     #[error("{0}")]
     Keep(KeepName),
 }

@@ -1,4 +1,7 @@
 //! Restores the catalog and the values of a group from a checkpoint.
+//!
+//! A *value* is the instance of a replicated type in one namespace, or *shard*. The *catalog*
+//! records which versions of the types the group uses. A *cold* shard has its rows on disk.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -101,6 +104,8 @@ impl<'a> ValueLoader<'a> {
         on_deep_stack(|| pending.drain(..).try_for_each(|it| self.decode(&it.0, it.1, it.2)))
     }
 
+    /// Decodes one value of this program's type `own` from its checkpoint `pairs`, and adds it to
+    /// `shard`. Also records where this program would store the value differently.
     fn decode(&mut self, shard: &Shard, own: &Type, pairs: Pairs) -> Result<(), RestoreError> {
         let (id, pairs) = ((shard.key().clone(), own.name), Arc::new(pairs));
         let unreadable = |problem: ImageError| {
@@ -112,32 +117,41 @@ impl<'a> ValueLoader<'a> {
         let undecodable = |error| unreadable(ImageError::Decode(error));
         let (encoding, whole) = image::whole(&pairs, self.types.marked).map_err(undecodable)?;
         let value = (own.decode)(&whole, &pairs).map_err(undecodable)?;
+        // Encode the value again, to get the pairs that this program would have stored.
         let image = value.sketch(encoding).and_then(image::Sketch::finish).map_err(unreadable)?;
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
+        // A value needs a valid row that stands for it in the shard's table, and may occur only
+        // once.
         let row = state.cold.is_none().then(|| state.row(TABLE, own.name.as_bytes())).flatten();
         if !row.is_some_and(|row| row::is_valid(row.view())) || state.values.get(id.1).is_some() {
             return Err(damaged("value", &id.0));
         }
         let TypesState { group, stored, corrections, .. } = &mut self.types;
         let mut stored = stored.lock();
+        // If this program's pairs differ from the stored ones, search for fields that it has
+        // dropped. The next checkpoint stores the differences as corrections.
         let changes = stored.restored(&id, image, &pairs, group).map_err(unreadable)?;
         if !changes.is_empty() {
             let entries = if encoding == Encoding::Plain { pairs } else { Arc::default() };
             self.losses.entry(own.name).or_default().add(own, (&whole, &entries), &*value);
         }
         state.values.insert(own.name, value, encoding);
+        // Rebuild the group's indexes of the namespaces with waiting effects, and with values.
         outbox::list(group, own.name, shard.key(), ShardView { state: &state });
         group.with_usage(own.name, |usage| usage.namespaces.insert(shard.key().clone()));
         corrections.extend(changes);
         Ok(())
     }
 
-    /// Checks that each row that stands for a value has one.
+    /// Ends the restore, and returns the state of the group's types.
+    ///
+    /// Each value has a row that stands for it in its shard's table. Fails if such a row lacks its
+    /// value.
     pub(crate) fn finish(mut self, shards: &[Arc<Shard>]) -> Result<TypesState, RestoreError> {
         self.decode_pending()?;
         for shard in shards {
             let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
-            // A shard with such rows is never cold.
+            // Skip a cold shard: a shard with values always stays in memory.
             if state.cold.is_none()
                 && (ShardView { state: &state }).len(TABLE) != state.values.len()
             {
@@ -145,6 +159,7 @@ impl<'a> ValueLoader<'a> {
             }
         }
         let catalog = self.types.group.catalog();
+        // For each type, report which stored fields this program would drop or add.
         let edit = |own: &Type| {
             edits::of_checkpoint(own, &catalog, self.losses.remove(own.name).unwrap_or_default())
         };

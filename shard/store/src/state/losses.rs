@@ -24,8 +24,8 @@ use crate::msgpack::Head;
 /// suspects count as lost.
 const SUSPECTS_MAX: usize = 1024;
 
-/// How the stored values of one type differ from what this program writes, by
-/// [path](quorate_replicator::application::Edit).
+/// How the stored values of one type differ from what this program writes. The keys of the maps are
+/// [paths](quorate_replicator::application::Edit) of fields, such as `users.*.mail`.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     /// The stored entries that this program drops.
@@ -35,15 +35,21 @@ pub(super) struct Losses {
     pub(super) surplus: BTreeMap<String, isize>,
     /// Whether this program writes any entry that the stored values lack.
     pub(super) adds: bool,
-    /// The suspects that a trial has shown the program to read. `None` holds for any content of the
-    /// entry, and `Some(bytes)` only for an entry with these bytes.
+    /// The paths of entries that seemed lost, but that the program does read, as a trial has shown.
+    /// This cache saves repeating the trial.
+    ///
+    /// `None` means that the result holds for every entry at the path. `Some(bytes)` means that it
+    /// holds only for an entry whose value has these bytes.
     kept: BTreeMap<String, Option<Vec<u8>>>,
-    /// The number of non-empty suspects so far, which `SUSPECTS_MAX` limits.
+    /// The number of suspects that have needed a trial so far, which `SUSPECTS_MAX` limits. An
+    /// empty suspect has no content to alter, so it gets no trial and does not count.
     suspects: usize,
 }
 
+/// A stored entry that this program drops.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Loss {
+    /// The most information that a dropped entry at this path holds.
     pub(super) content: Content,
     /// Whether this program's struct declares the field, or `None` if serde does not reveal that.
     pub(super) is_declared: Option<bool>,
@@ -56,6 +62,7 @@ pub(super) enum Content {
     Empty,
     /// Zero or `false`.
     Zero,
+    /// Any other value.
     Other,
 }
 
@@ -63,11 +70,12 @@ impl Losses {
     /// Records what this program loses of one stored value.
     ///
     /// `stored` has the value's bytes, and the entries of its maps, which the plain encoding stores
-    /// separately. `value` is the result of decoding `stored`.
+    /// separately. `value` is the result of decoding `stored` as `own`, this program's type.
     pub(super) fn add(&mut self, own: &Type, stored: (&[u8], &Arc<Pairs>), value: &dyn Value) {
         // A value that cannot be encoded never gets into a checkpoint, and so loses nothing.
         let Some(written) = draft(value) else { return };
         let mut walk = Walk { losses: self, own, stored, written: &written, open: Vec::new() };
+        // Start at the root: schema node 0, and the empty path.
         walk.value(stored.0, Some(&written.bytes), 0, "");
     }
 }
@@ -75,7 +83,9 @@ impl Losses {
 /// Compares a stored value with `written`, this program's encoding of the same value.
 struct Walk<'a> {
     losses: &'a mut Losses,
+    /// The type as this program has it.
     own: &'a Type,
+    /// The whole stored value: its bytes, and the map entries that are stored separately.
     stored: (&'a [u8], &'a Arc<Pairs>),
     written: &'a Draft,
     /// The schema nodes that enclose the current position, each with its path.
@@ -83,6 +93,11 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
+    /// Compares one part of the stored value with its counterpart `written` in the new encoding, if
+    /// it has one. Descends into lists, maps and structs.
+    ///
+    /// `id` is the part's node in the schema, or `Id::MAX` if the schema does not show the part.
+    /// `path` names the part.
     fn value(&mut self, stored: &'a [u8], written: Option<&'a [u8]>, id: Id, path: &str) {
         if Some(stored) == written {
             return;
@@ -93,12 +108,14 @@ impl<'a> Walk<'a> {
         let outer = self.open.iter().find(|(it, _)| is_named && self.is_node(*it, node));
         let path = outer.map_or(path, |(_, path)| path).to_owned();
         self.open.push((id, path.clone()));
+        // Returns the items of `written`, or none if it is not the expected kind of collection.
         let of_kind = |is_kind: fn(Head<'_>) -> bool| {
             written.filter(|it| is_kind(head(it))).map(items).unwrap_or_default()
         };
         match (head(stored), node) {
             (Head::List(_), _) => {
                 let others = of_kind(|it| matches!(it, Head::List(_)));
+                // The path gets a `*` only if the schema shows that this is a list.
                 let is_shown = matches!(node, Node::List(_) | Node::Tuple(_));
                 let path = if is_shown { join(&path, "*") } else { path };
                 for (number, item) in items(stored).into_iter().enumerate() {
@@ -110,6 +127,8 @@ impl<'a> Walk<'a> {
                     self.value(item, others.get(number).copied(), *id.unwrap_or(&Id::MAX), &path);
                 }
             }
+            // In the plain encoding, a number stands for a `Map` whose entries are stored
+            // separately.
             (Head::Map(_), _) | (Head::Integer(_), Node::Map(_)) => {
                 let stored = match head(stored) {
                     Head::Integer(map) => {
@@ -124,20 +143,27 @@ impl<'a> Walk<'a> {
         self.open.pop();
     }
 
+    /// Returns whether `id` refers to this very schema node, ignoring options and newtypes around
+    /// it.
     fn is_node(&self, id: Id, node: &Node) -> bool {
         std::ptr::eq(self.own.schema.unwrapped(id), node)
     }
 
     /// Compares the entries of two maps or structs. In both slices, keys and values alternate.
+    ///
+    /// `node` describes the map or struct in the schema, and `path` names it.
     fn entries(&mut self, stored: &[&'a [u8]], written: &[&'a [u8]], node: &Node, path: String) {
         let (stored, is_struct) = (stored.as_chunks().0, matches!(node, Node::Struct(_)));
         let mut written = BTreeMap::from_iter(written.as_chunks().0.iter().map(|[k, v]| (*k, *v)));
+        // In an enum with a tag among its fields, the variant's name becomes part of the path.
         let variant = match node {
             Node::Tagged(tag, _) => stored.iter().find(|[key, _]| name(key) == tag),
             _ => None,
         };
         let path = variant.map(|[_, variant]| join(&path, name(variant))).unwrap_or(path);
         for &[key, value] in stored {
+            // Take the counterpart out of `written`, so that only the added entries remain in the
+            // end.
             let other = written.remove(key);
             if other == Some(value) {
                 continue;
@@ -150,6 +176,8 @@ impl<'a> Walk<'a> {
             if is_struct && other.is_none() {
                 *self.losses.surplus.entry(own_path.clone()).or_default() -= 1;
             }
+            // The entry has a match if the new encoding has a map for a map, a list that is no
+            // shorter, or the same scalar. Otherwise it is a suspect, which `is_kept` tests.
             let is_matched = match (head(value), other.map(head)) {
                 (Head::Map(_), Some(Head::Map(_))) => true,
                 (Head::List(count), Some(Head::List(kept))) => count <= kept,
@@ -158,6 +186,7 @@ impl<'a> Walk<'a> {
             let loss =
                 Loss { content: content(value), is_declared: is_struct.then_some(id.is_some()) };
             if is_matched || self.is_kept([key, value], &own_path, loss) {
+                // If the map no longer has this key, the key itself may have lost a field.
                 if let (Node::Map([id, _]), None) = (node, other) {
                     self.value(key, None, *id, &own_path);
                 }
@@ -176,50 +205,64 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Returns whether the program reads a suspect entry. If it does not, records `loss` at `path`.
+    /// Returns whether the program reads a suspect: a stored entry without a match in the new
+    /// encoding. If the program does not, records `loss` at `path`.
     fn is_kept(&mut self, [key, value]: [&[u8]; 2], path: &str, loss: Loss) -> bool {
         let Losses { lost, kept, suspects, .. } = &*self.losses;
+        // Reuse an earlier result for this path. A known loss is tested again only for an entry
+        // with more information.
         if kept.get(path).is_some_and(|known| known.as_ref().is_none_or(|it| it == value)) {
             return true;
         }
         if lost.get(path).is_some_and(|known| known.content >= loss.content) {
             return false;
         }
+        // An empty entry has no byte to alter. It counts as lost without a trial, as do all
+        // suspects beyond the limit.
         let verdict = match loss.content == Content::Empty || *suspects >= SUSPECTS_MAX {
             true => None,
             false => self.try_out([key, value], loss),
         };
         self.losses.suspects += usize::from(loss.content != Content::Empty);
-        let Some(content) = verdict else {
+        let Some(only_for_bytes) = verdict else {
             self.losses.lost.insert(path.into(), loss);
             return false;
         };
-        self.losses.kept.insert(path.into(), content);
+        self.losses.kept.insert(path.into(), only_for_bytes);
         true
     }
 
-    /// Runs the trials for a suspect. Returns `None` if the entry is lost, and otherwise what to
-    /// record in [`Losses::kept`].
+    /// Tests whether the program reads a suspect entry, by altering its key or value and decoding
+    /// again.
+    ///
+    /// Returns `None` if the entry is lost, and `Some(None)` if the program reads every entry at
+    /// this path. `Some(Some(bytes))` means that this is shown only for a value with these bytes.
     fn try_out(&self, [key, value]: [&[u8]; 2], loss: Loss) -> Option<Option<Vec<u8>>> {
-        let usual = self.written.local_hash().ok();
-        if self.decode_with(None) != usual {
+        let unaltered = self.written.local_hash().ok();
+        if self.decode_with(None) != unaltered {
             // Each decoding gives another value, as with a random default, so a trial proves
             // nothing. Rely on whether the struct declares the field.
             return (loss.is_declared == Some(true)).then_some(None);
         }
-        let matters = |part| Some(self.decode_with(Some(changeable_byte(part)?)) != usual);
+        // Whether altering `part` changes the decoded value, or `None` if it has no byte to alter.
+        let matters = |part| Some(self.decode_with(Some(changeable_byte(part)?)) != unaltered);
         match matters(key) {
             // The key matters, so the program reads the entry under an alias, or converts it.
             Some(true) => Some(None),
             // The program may read the entry, yet omit it when writing because it has the default
-            // value. Then altering the value changes the result.
+            // value. Then altering the value changes the result. If the value cannot be altered,
+            // rely on whether the struct declares the field.
             _ => matters(value).or(loss.is_declared)?.then(|| Some(value.into())),
         }
     }
 
-    /// Decodes the stored bytes, and returns a hash of the resulting value. `flipped` names a byte
-    /// to alter first, and the bits to flip in it.
+    /// Decodes the stored bytes, and returns a hash of the resulting value, or `None` on failure.
+    ///
+    /// `flipped` refers to a byte within the stored value or its map entries, and has the bits to
+    /// flip in that byte before decoding.
     fn decode_with(&self, flipped: Option<(&u8, u8)>) -> Option<u64> {
+        // `element_offset` compares addresses, so only the buffer that contains the byte is
+        // altered.
         let copy = |bytes: &[u8]| {
             let mut copy = bytes.to_vec();
             let place = flipped.and_then(|(byte, bits)| Some((bytes.element_offset(byte)?, bits)));
@@ -246,14 +289,20 @@ fn changeable_byte(value: &[u8]) -> Option<(&u8, u8)> {
     let last = value.last().filter(|_| content(value) != Content::Empty)?;
     match head(value) {
         Head::List(_) => items(value).into_iter().find_map(changeable_byte),
+        // Keys and values alternate. Alter only a value.
         Head::Map(_) => items(value).into_iter().skip(1).step_by(2).find_map(changeable_byte),
+        // Turn the last character into U+0001, or into U+0002 if it already is U+0001.
         Head::Text(_) if last.is_ascii() => Some((last, if *last == 1 { 3 } else { last ^ 1 })),
+        // Flip the top bit of the exponent, since rounding could hide a change of the last bit.
         Head::Float(_) => Some((&value[1], 0x40)),
+        // Flip the lowest bit. The two bytes are a marked nil, `Some(None)`, which has no such bit.
         _ => (value != [0xc1, 0xc0]).then_some((last, 1)),
     }
 }
 
+/// Classifies an encoded value by how much information it holds.
 fn content(value: &[u8]) -> Content {
+    // In MessagePack, `c0` is nil, `c4 00` is an empty byte string, and `c2` is `false`.
     match (value, head(value)) {
         ([0xc0] | [0xc4, 0], _) | (_, Head::Text("") | Head::List(0) | Head::Map(0)) => {
             Content::Empty
@@ -263,10 +312,12 @@ fn content(value: &[u8]) -> Content {
     }
 }
 
+/// Returns the start of an encoded value: its scalar, or the header of its list or map.
 fn head(value: &[u8]) -> Head<'_> {
     Head::of(value).map_or(Head::Other, |(head, _)| head)
 }
 
+/// Returns the text of an encoded key for use in a path, or `*` if the key is no text.
 fn name(key: &[u8]) -> &str {
     if let Head::Text(name) = head(key) { name } else { "*" }
 }
@@ -274,17 +325,19 @@ fn name(key: &[u8]) -> &str {
 /// Returns the items of a list, or the keys and values of a map. Serde has read or written them, so
 /// they are well formed.
 fn items(collection: &[u8]) -> Vec<&[u8]> {
+    // Skip the header of the collection.
     let mut rest = &collection[Head::of(collection).map_or(collection.len(), |(_, it)| it)..];
+    // Splits off one item. `unread` counts the values that remain in it, including nested ones.
     let next = || {
-        let (start, mut lacking) = (rest, 1);
-        while lacking > 0 {
+        let (start, mut unread) = (rest, 1);
+        while unread > 0 {
             let (head, length) = Head::of(rest).ok()?;
-            lacking += match head {
+            unread += match head {
                 Head::List(count) => count,
                 Head::Map(count) => 2 * count,
                 _ => 0,
             };
-            (rest, lacking) = (&rest[length..], lacking - 1);
+            (rest, unread) = (&rest[length..], unread - 1);
         }
         Some(&start[..start.len() - rest.len()])
     };

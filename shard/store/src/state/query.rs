@@ -29,8 +29,10 @@ pub trait Query<T>: Serialize + DeserializeOwned + 'static {
 /// Why a query of a replicated type has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum QueryError {
+    /// The node cannot decode the arguments of the query `name`.
     #[error("query `{name}` cannot be decoded: {source}")]
     Request { name: &'static str, source: DecodeError },
+    /// The node cannot encode the answer. The text of `source` completes the sentence.
     #[error("the answer to query `{name}` {source}")]
     Answer { name: &'static str, source: EncodeError },
 }

@@ -1,4 +1,7 @@
 //! Answers the queries that run code of the application.
+//!
+//! A client can download the whole value of a replicated type, or call a named query that the
+//! application has defined on the type.
 
 use quorate_replicator::Position;
 use serde_bytes::Bytes as ByteString;
@@ -16,6 +19,7 @@ use crate::envelope::refusal::Refusal;
 use crate::envelope::{self, decode_body, write_body};
 use crate::store::shard::ShardView;
 
+/// Computes the encoded answer from a value.
 type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, ReadError>;
 
 /// Why a read of a replicated value has failed.
@@ -27,6 +31,7 @@ enum ReadError {
     UnknownQuery { name: String, query: String },
     #[error(transparent)]
     Query(#[from] QueryError),
+    /// The whole value cannot be encoded for the client, for example because it is too large.
     #[error("the value of `{name}` {source}; read a part of it with a query")]
     Value { name: String, source: EncodeError },
 }
@@ -36,8 +41,11 @@ pub(crate) fn reads_value(query: &[u8]) -> bool {
     matches!(envelope::open_op(query), Ok((QUERY | VALUE | MARKED_VALUE | POSITIONED, _)))
 }
 
-/// Appends the answer to a query that reads a value. `position` is the position to report for a
-/// [`POSITIONED`] query.
+/// Appends to `answer` the answer to a query that reads a replicated value in the namespace `view`.
+///
+/// `position` is set for a [`POSITIONED`] query, which wraps another query and also asks for this
+/// log position. `is_compared` says that the caller compares the answers of several nodes, so hash
+/// tables must be sorted.
 pub(crate) fn answer(
     (registry, types): (&Registry, &GroupTypes),
     (kind, body): (u16, &[u8]),
@@ -52,16 +60,18 @@ pub(crate) fn answer(
         write_body(answer, &(position, ByteString::new(&inner)));
         return Ok(());
     }
-    let read = |name, read: Read<'_>| {
-        let read = registry.get(name).map_err(ReadError::from).and_then(|own| {
+    // Runs a reader on the value of the type `name`, or on its default if the namespace has none.
+    let read = |name, reader: Read<'_>| {
+        let encoded = registry.get(name).map_err(ReadError::from).and_then(|own| {
             match view.state.values.get(name) {
-                Some(value) => read(value),
-                None => read(&*own.create(types)),
+                Some(value) => reader(value),
+                None => reader(&*own.create(types)),
             }
         });
-        read.map_err(|error| Refusal::malformed(error.to_string()))
+        encoded.map_err(|error| Refusal::malformed(error.to_string()))
     };
     if kind == QUERY {
+        // Call a named query of the application.
         let (name, query, body): (&str, &str, &ByteString) = decode_body(body)?;
         let encoded =
             read(
@@ -73,6 +83,7 @@ pub(crate) fn answer(
             )?;
         write_body(answer, &ByteString::new(&encoded));
     } else {
+        // Download the whole value with its revision. The kind selects the encoding.
         let (name,): (&str,) = decode_body(body)?;
         let encoding = if kind == VALUE { Encoding::Plain } else { Encoding::Marked };
         let encoded = read(name, &|value| {

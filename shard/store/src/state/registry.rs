@@ -1,4 +1,7 @@
-//! The types of this program.
+//! The replicated types that this program has registered.
+//!
+//! A type's *definition* is its version and the names of its commands. Its *shape* adds the schema
+//! of the commands and the default value. A group records both for the version that is *active*.
 
 use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeSet;
@@ -141,8 +144,8 @@ impl Type {
         self.migrations.iter().any(|version| from < *version && *version <= to)
     }
 
-    /// Returns whether `REMOVED` lists the field at `path` as removed in a version later than
-    /// `after`.
+    /// Returns whether the type declares, in `Replicated::REMOVED`, that a version later than
+    /// `after` has dropped the field at `path`.
     pub(super) fn has_removed(&self, path: &str, after: u32) -> bool {
         self.removed.iter().any(|(version, removed)| *version > after && *removed == path)
     }
@@ -150,6 +153,8 @@ impl Type {
     /// Returns the Rust code that declares `paths` as removed in a version later than `after`, for
     /// an error message. The code includes the existing entries of `REMOVED`.
     pub(super) fn removal(&self, paths: &BTreeSet<String>, after: u32) -> String {
+        // A removal needs a newer version, so suggest the next one unless the program already has
+        // one.
         let version = self.version().max(after + 1);
         let all = self.removed.iter().copied().chain(paths.iter().map(|it| (version, it.as_str())));
         // Limit the list, because a dropped map within `flatten` has one path for each of its keys.
@@ -163,7 +168,8 @@ impl Type {
 pub(crate) struct Registry(Vec<Type>);
 
 impl Registry {
-    /// See [`ShardsBuilder::register`](crate::ShardsBuilder::register).
+    /// Registers `T`, for [`ShardsBuilder::register`](crate::ShardsBuilder::register). Panics if
+    /// the type's name or versions are invalid, or if a limit is exceeded.
     pub(crate) fn add<T: Replicated>(&mut self) {
         let (added, name) = (Type::of::<T>(), T::NAME);
         assert!(
@@ -202,7 +208,9 @@ impl Registry {
         self.iter().fold(0, |program, own| program ^ hash(own))
     }
 
-    /// Like [`program`](Self::program), but also distinguishes the Rust types of one executable.
+    /// Returns a fingerprint of the types' versions and schemas, like [`program`](Self::program),
+    /// that also covers their Rust names. It thus distinguishes two Rust types with the same
+    /// schema.
     pub(crate) fn rust_types(&self) -> u64 {
         self.iter().fold(self.program(), |all, own| all ^ short_hash(&[own.rust_name.as_bytes()]))
     }
@@ -219,9 +227,13 @@ impl Registry {
 
     /// Checks that this program has everything that a group with this active definition needs.
     ///
-    /// A new version may drop a command if the group `is_alone`. The definition still lists that
-    /// command afterwards, but the shape does not. The whole type may be missing: only its values
-    /// and its commands need it.
+    /// `active` and `shape` are what the group has recorded for the type `name`. `is_alone` says
+    /// that the group has a single member. Only then may a new version drop a command, since no
+    /// other member can send it. The definition still lists that command afterwards, but the shape
+    /// does not.
+    ///
+    /// The check passes if this program lacks the whole type. That fails elsewhere, and only if the
+    /// group has a value or a command of the type.
     pub(super) fn check(
         &self,
         name: &str,
@@ -232,29 +244,37 @@ impl Registry {
         let Ok(own) = self.get(name) else { return Ok(()) };
         let Definition { version, commands } = &own.definition;
         let is_newer = *version > active.version;
+        // The fields and variants within the active commands that this program lacks, by path.
         let mut parts = shape.map(|it| own.shape.commands.lacks(&it.commands)).unwrap_or_default();
         // A newer version may drop variants, because a command that uses one then fails to decode.
         // A dropped field would be ignored silently, so its removal must be declared.
         parts.retain(|path, is_field| {
             !is_newer || *is_field && !own.has_removed(path, active.version)
         });
+        // A missing command is harmless if an earlier version has dropped it, or this version may.
         let is_needed = |command: &&String| {
             let is_dropped = |shape: &Shape| shape.commands.lacks_variant(command);
             !(shape.is_some_and(is_dropped) || is_newer && is_alone && is_dropped(&own.shape))
         };
+        // Find the first thing that this program lacks.
         let part = match (active.commands.difference(commands).find(is_needed), parts.keys().next())
         {
             _ if *version < active.version => Part::Version(active.version),
             (Some(command), _) => Part::Command { name: command.clone() },
             (None, Some(path)) => Part::WithinCommand { path: path.clone() },
             (None, None) => {
+                // It lacks nothing. It must also decode the default value that the group has
+                // recorded.
                 let default = (own.create)(shape.and_then(|shape| shape.default.as_deref()));
                 return default
                     .map(drop)
                     .map_err(|source| Incompatible::FirstValue { name: own.name, source });
             }
         };
+        // Choose the advice for the error.
         let fields = BTreeSet::from_iter(parts.into_iter().filter(|it| it.1).map(|it| it.0));
+        // A single node need only read the old name. In a cluster, it must also write that name for
+        // the other members.
         let keep = KeepName { attribute: if is_alone { "alias" } else { "rename" } };
         let advice = match (is_newer, is_alone) {
             _ if *version < active.version => Advice::Upgrade,

@@ -101,6 +101,7 @@ impl Request {
     /// removed.
     pub fn omit_lacking_field(&mut self, reason: &str) -> bool {
         let Some(FrozenText::LacksField(name)) = FrozenText::parse(reason) else { return false };
+        // `without` returns the shorter encoding only if that still decodes to the same request.
         self.without(name).map(|bytes| self.bytes = bytes).is_some()
     }
 
@@ -111,7 +112,8 @@ impl Request {
     }
 }
 
-/// Why this program cannot read all fields of a command.
+/// Why this program cannot read all fields of a command. The check decodes the command and encodes
+/// it again, to find a field that the Rust type would silently ignore.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FieldCheckError {

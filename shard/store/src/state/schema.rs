@@ -1,4 +1,8 @@
 //! The fields and variants that a type can decode, as far as serde reveals them.
+//!
+//! A *schema* is a graph of numbered nodes, one for each type within the type, with the root at 0.
+//! A *path* names a part of a value, as in `users.*.mail`, where `*` stands for the items of a
+//! collection.
 
 mod discovery;
 pub(super) mod node;
@@ -27,13 +31,16 @@ pub(super) struct Doubts<'a> {
     pub(super) hidden: Vec<Entry<'a>>,
 }
 
-/// A part of an encoded value that does not fit the schema.
+/// A part of an encoded value that does not fit the schema. Each message is a noun phrase for use
+/// in a longer error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Mismatch {
+    /// The number is outside the range of the schema's integer type.
     #[error("a number as large as {0}")]
     Number(i128),
     #[error("the variant `{name:.64}`")]
     Variant { name: String },
+    /// The value is of another kind than the schema expects, such as a text instead of a number.
     #[error("another type of a field")]
     FieldType,
 }
@@ -160,10 +167,13 @@ impl Schema {
     /// part is a field, as opposed to a variant.
     pub(super) fn lacks(&self, other: &Self) -> BTreeMap<String, bool> {
         let (mut seen, mut lacking) = (BTreeSet::new(), BTreeMap::new());
+        // Walk both schemas together from their roots. Each item is a pair of node ids, and its
+        // path.
         let mut pending = vec![((0, 0), String::new())];
         while let Some((ids @ (own, theirs), path)) = pending.pop() {
             let items = |ids: (&Id, &Id)| ((*ids.0, *ids.1), join(&path, "*"));
             match (self.unwrapped(own), other.unwrapped(theirs)) {
+                // Visit each pair once, so that the walk ends for a recursive type.
                 _ if !seen.insert(ids) => {}
                 (Node::List(own), Node::List(theirs)) => pending.push(items((own, theirs))),
                 (Node::Map(own), Node::Map(theirs)) => pending.extend(zip(own, theirs).map(items)),
@@ -181,6 +191,8 @@ impl Schema {
                         }
                     }
                 }
+                // For an enum with a tag among its fields, the schema has only the names of the
+                // variants (recorded as `false`) and of their fields (`true`).
                 (Node::Tagged(_, own), Node::Tagged(_, theirs)) => {
                     for (name, theirs) in theirs {
                         match (own.get(name), join(&path, name)) {
@@ -200,7 +212,8 @@ impl Schema {
     }
 }
 
-/// Appends a name to a [path](quorate_replicator::application::Edit).
+/// Appends a name to a dotted [path](quorate_replicator::application::Edit). Paths appear in
+/// messages, so the name is cut to 64 characters and escaped.
 pub(super) fn join(path: &str, name: &str) -> String {
     let name = format!("{name:.64}");
     format!("{path}{}{}", if path.is_empty() { "" } else { "." }, name.escape_debug())

@@ -2,6 +2,7 @@
 //!
 //! A single node saves these values for the next build of its program. After a code change,
 //! replaying the log could produce other values, so the new build can take the saved ones instead.
+//! The saved values are called the *results*. A *world* holds the namespaces of one group.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -29,6 +30,8 @@ const VALUES_MAX: usize = 4096;
 type Encoded<'a> =
     (BTreeMap<&'a str, (u32, Option<&'a ByteString>)>, Vec<(ShardKey, &'a str, &'a ByteString)>);
 
+/// The replicated values of one group that have changed since the last stored checkpoint. All
+/// indexes are those of batches in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Unstored {
     /// The index after which `values` covers all changes.
@@ -43,6 +46,8 @@ pub(crate) struct Unstored {
 }
 
 impl Unstored {
+    /// Records that the batch at `index` has changed the value `id`, and drops its cached encoding.
+    /// After an overflow, nothing is tracked until the next checkpoint begins.
     pub(super) fn changed(&mut self, id: ValueId, index: u64) {
         self.last_change = index;
         match self.has_overflowed || self.values.len() == VALUES_MAX {
@@ -51,12 +56,17 @@ impl Unstored {
         }
     }
 
-    /// Forgets all values, because there are too many or they cannot be encoded.
+    /// Forgets all values, because there are too many or they cannot be encoded. Moves `base` to
+    /// the last change, to show that the changes up to there are not covered.
     fn overflow(&mut self) {
         (self.base, self.values, self.has_overflowed) = (self.last_change, BTreeMap::new(), true);
     }
 
-    /// See [`Application::results`](quorate_replicator::application::Application::results).
+    /// Encodes the values that have changed since the stored checkpoint at index `checkpoint`, for
+    /// [`Application::results`](quorate_replicator::application::Application::results).
+    ///
+    /// Also returns the index after which all changes are included. That is `checkpoint`, or a
+    /// later index if values had to be forgotten.
     pub(crate) fn results(&mut self, world: &World, checkpoint: u64) -> (u64, Vec<u8>) {
         self.base = self.base.max(checkpoint);
         self.values.retain(|_, (index, _)| *index > checkpoint);
@@ -70,21 +80,25 @@ impl Unstored {
     /// Encodes the changed values. Returns `None` if one cannot be encoded, or they exceed the
     /// limit.
     fn encode(&mut self, world: &World) -> Option<Vec<u8>> {
+        // Give no results while the group has a value that checkpoints cannot store.
         world.types().unstorable().is_empty().then_some(())?;
-        let (mut room, mut values) = (RESULTS_BYTES_MAX, Vec::with_capacity(self.values.len()));
+        let (mut free, mut values) = (RESULTS_BYTES_MAX, Vec::with_capacity(self.values.len()));
         for ((namespace, name), (_, content)) in &mut self.values {
+            // Encode the value unless its encoding is cached. Skip a value that has been removed.
             if content.is_none() {
                 let Some(shard) = world.shard(namespace) else { continue };
                 let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
                 let Some(value) = state.values.get(name) else { continue };
-                let mut writer = Writer::shallow(room);
+                let mut writer = Writer::shallow(free);
                 catching(|| value.write(&mut writer)).ok()?.ok()?;
                 *content = Some(writer.bytes);
             }
             let content = ByteString::new(content.as_ref()?);
-            room = room.checked_sub(content.len())?;
+            free = free.checked_sub(content.len())?;
             values.push((namespace, *name, content));
         }
+        // Add the active version and default of each type, which the next build needs to decide
+        // whether a dropped field matters.
         let (catalog, mut encoded) = (world.types().catalog(), Vec::new());
         let mut types = BTreeMap::new();
         for (_, name, _) in &values {
@@ -98,7 +112,8 @@ impl Unstored {
     }
 }
 
-/// Returns what this program would lose of the values that [`Unstored::results`] has encoded.
+/// Returns, for each type, the fields that this program would drop from or add to the values that
+/// another build has saved with [`Unstored::results`]. Fails if a value cannot be decoded.
 pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, RestoreError> {
     let (types, values): Encoded<'_> =
         decode_body(encoded).map_err(|it| RestoreError::new(it.to_string()))?;
@@ -110,12 +125,15 @@ pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, Re
         for (namespace, _, content) in values.iter().filter(|it| it.1 == own.name) {
             losses.add(own, (content, &Arc::default()), &*decode(own, namespace, content)?);
         }
-        Ok(edits::judge(own, (version, default.map(|it| &**it)), false, losses))
+        // The results do not record the active schema, so do not assume that this program has it.
+        let is_active = false;
+        Ok(edits::judge(own, (version, default.map(|it| &**it)), is_active, losses))
     };
     known.filter(|(own, (version, _))| own.version() >= *version).map(judge).collect()
 }
 
-/// Replaces the group's values with those that `Unstored::results` has encoded.
+/// Overwrites the group's values with those that another build has saved with `Unstored::results`.
+/// Skips a saved value that the group does not have.
 pub(crate) fn take(registry: &Registry, world: &World, encoded: &[u8]) -> Result<(), RestoreError> {
     let (_, values): Encoded<'_> =
         decode_body(encoded).map_err(|it| RestoreError::new(it.to_string()))?;
@@ -130,11 +148,13 @@ pub(crate) fn take(registry: &Registry, world: &World, encoded: &[u8]) -> Result
     Ok(())
 }
 
+/// Decodes a saved value as this program's type `own`. `namespace` is only for the error message.
 fn decode(
     own: &Type,
     namespace: &ShardKey,
     content: &[u8],
 ) -> Result<Box<dyn Value>, RestoreError> {
+    // A saved value includes the entries of its maps, so there are no separate entries to pass.
     try_catching(|| (own.decode)(content, &Arc::default())).map_err(|problem| {
         let value = describe(&(namespace.clone(), own.name));
         RestoreError::new(format!("this program cannot decode {value}: {problem}; {ADD_DEFAULTS}"))

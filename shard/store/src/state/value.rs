@@ -33,8 +33,10 @@ pub(crate) trait Value: Any + Send + Sync {
     /// Encodes the whole value for a client.
     fn download(&self, encoding: Encoding, is_compared: bool) -> Result<Vec<u8>, EncodeError>;
 
+    /// Captures the value as it is now, for a checkpoint that is finished later.
     fn sketch(&self, encoding: Encoding) -> Result<Sketch, ImageError>;
 
+    /// Appends the value's encoding to `writer`.
     fn write(&self, writer: &mut Writer) -> Written;
 }
 
@@ -107,8 +109,11 @@ impl Values {
         self.list().iter().find(|held| held.name == name).map(|held| &*held.value)
     }
 
-    /// Captures a value for a checkpoint. A value that is no longer [plain](Held::is_plain) gets
-    /// the group's current `encoding`.
+    /// Captures the value of the type `name` for a checkpoint, or returns `None` if the namespace
+    /// has no such value.
+    ///
+    /// A value that is still in [plain](Held::is_plain) MessagePack, the oldest encoding, stays so.
+    /// Any other gets the group's current `encoding`.
     pub(super) fn sketch(
         &self,
         name: &str,

@@ -1,5 +1,6 @@
 //! The operations and queries of replicated types, for their handles and for the simulator.
 //!
+//! Each request is a number, its *kind*, followed by a body. The comments show the body as a tuple.
 //! Kinds and bodies are stored in the log, and must not change.
 
 use std::ops::RangeInclusive;
@@ -70,8 +71,9 @@ pub const EFFECTS_AFTER: u16 = 159;
 /// The query `(type, after)`, sent to any namespace of a group. The answer lists the next
 /// namespaces of that group that have a value of the type.
 ///
-/// The query reuses the number of an operation. A new number would widen the extension's range of
-/// kinds, and so change refusals that are part of the history hash.
+/// The query reuses the number of a write operation. A new number would widen the range of kinds
+/// that belong to replicated types. A write with that number would then get another refusal than on
+/// older nodes, and nodes compare a hash of all replies.
 pub const NAMESPACES: u16 = ANNOUNCE;
 
 /// The number of namespaces in a full answer to [`NAMESPACES`]. A shorter answer is the last.

@@ -1,4 +1,7 @@
 //! One namespace's state.
+//!
+//! A *shard* is a namespace. A `World` holds all shards of one group. A periodic *sweep* moves the
+//! rows of unused shards to disk, and such a shard is *cold*.
 
 use std::fmt;
 use std::ops::Bound;
@@ -33,7 +36,7 @@ pub(crate) struct Shard {
     /// This is std's lock, because poisoning keeps readers from seeing a half-applied operation
     /// after a panic.
     pub(crate) state: RwLock<ShardState>,
-    /// The number of sweeps for cold shards since the last use.
+    /// How many sweeps have passed since the last use. It decides when the shard becomes cold.
     idle_sweeps: AtomicU32,
 }
 
@@ -46,8 +49,10 @@ impl Shard {
         &self.key
     }
 
-    /// Loads the lock into the CPU's cache. Unlike this plain read, acquiring the lock cannot
-    /// overlap with other cache misses.
+    /// Loads the lock into the CPU's cache, by reading its poison flag.
+    ///
+    /// The CPU can overlap this plain read with other cache misses, but not the atomic operation
+    /// that acquires the lock.
     #[inline]
     pub(crate) fn prefetch(&self) {
         std::hint::black_box(self.state.is_poisoned());
@@ -336,6 +341,8 @@ impl<'a> ShardView<'a> {
     ) -> impl Iterator<Item = Option<RowView<'a>>> {
         let rows = self.state.rows(table);
         keys.chunks(PREFETCH_KEYS).flat_map(move |keys| {
+            // `prefetch` does the lookups. If the table does not exist, it gets no keys, and finds
+            // nothing.
             let cells = prefetch(keys.iter().filter_map(|key| Some((rows?, key.as_ref()))));
             cells.into_iter().take(keys.len()).map(|cell| Some(cell?.row.view()))
         })

@@ -1,4 +1,8 @@
 //! The state machine around a database.
+//!
+//! The *database* belongs to the application, and keeps its own files. Beside its content, it
+//! stores *records*: key-value pairs of the node, such as the log position. The *guards* check each
+//! command first, for access rights, idempotency key and version.
 
 use std::fmt;
 use std::io::Read;
@@ -190,6 +194,7 @@ impl<D: Database> Application for Machine<D> {
 }
 
 impl<D: Database> OwnDisk for Machine<D> {
+    /// Opens the application's database in `directory`, and returns the node's records from it.
     fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, DatabaseError> {
         // Close the database first if it is open: a node reopens its files after it has repaired
         // them.
@@ -200,10 +205,13 @@ impl<D: Database> OwnDisk for Machine<D> {
         let records = self.database().records().map_err(DatabaseError::failed("records"))?;
         let mut records =
             Vec::from_iter(records.into_iter().map(|(key, it)| (key.into(), it.into())));
+        // This also removes the record that holds the checksum.
         self.checksum = Checksum::verify(&mut records)?;
         let pairs = records.iter().map(|(key, value)| (key, value));
         self.guards.restore(pairs).map_err(DatabaseError::MachineRecords)?;
+        // Change nothing: the call only creates the reader that serves queries.
         self.without_reader(|_| Ok(()))?;
+        // A database without records is new, so queries see it at the start of the log.
         if records.is_empty() {
             self.set_committed(Some(Position::origin(GroupId::new(0))));
         }
@@ -217,12 +225,17 @@ impl<D: Database> OwnDisk for Machine<D> {
         self.open(directory)
     }
 
+    /// Commits the commands applied since the last commit, atomically with the node's `records`.
+    /// Fails if one of those commands has failed.
     fn commit(&mut self, records: &[Pair]) -> Result<(), DatabaseError> {
         if let Some((index, source)) = self.failure.clone() {
             return Err(DatabaseError::NotApplied { index, source });
         }
-        let (own, slot) = (self.guards.take_changes(), Arc::clone(&self.slot));
-        let records = self.checksum.seal([records, &own].concat());
+        let (guard_records, slot) = (self.guards.take_changes(), Arc::clone(&self.slot));
+        // Append a record with the new checksum of all records.
+        let records = self.checksum.seal([records, &guard_records].concat());
+        // Queries report `committed` as the position of what they read. Hold its lock during the
+        // commit, so that the content and the position change together.
         let mut committed = slot.committed.write();
         self.database().commit(&records).map_err(DatabaseError::failed("commit"))?;
         *committed = self.applied.take().or(*committed);

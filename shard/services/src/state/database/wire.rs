@@ -15,6 +15,7 @@ pub(super) const WITH_POSITION: u8 = 0xff;
 /// Why a command or a query cannot be decoded. `what` says which of the two it is.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
+    /// The request does not start with the name of this node's database.
     #[error("this is no {what} for `{database}`, the database of this node")]
     OtherDatabase { what: &'static str, database: &'static str },
     #[error("the {what} for `{database}` cannot be decoded: {problem}")]
@@ -40,7 +41,8 @@ pub(super) fn decode<D: Database, T: DeserializeOwned>(
     decode_body::<D, T>(what, body::<D>(bytes).ok_or(other)?)
 }
 
-/// Like [`decode`], for a [`body`].
+/// Decodes the body of a request: the MessagePack that follows the database's name and the zero
+/// byte. `what` is "command" or "query", for the error message.
 pub(super) fn decode_body<D: Database, T: DeserializeOwned>(
     what: &'static str,
     body: &[u8],

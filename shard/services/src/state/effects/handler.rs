@@ -1,4 +1,7 @@
 //! The application's function that runs an effect.
+//!
+//! An *effect* is work outside the cluster, such as an email, that a command asks for. The *runner*
+//! is the one process that is elected to call the application's *handler* for each effect.
 
 use std::fmt::{self, Display};
 use std::io;
@@ -14,7 +17,8 @@ use tokio::task::JoinError;
 pub(super) type Running =
     Pin<Box<dyn Future<Output = Result<Option<Command>, EffectError>> + Send>>;
 
-/// The command that a handler has returned, or why it cannot be encoded.
+/// The encoded command with which a handler reports back to the replicated value, or the error of
+/// encoding it.
 pub(super) type Command = Result<Request, Error>;
 
 /// Why an attempt to run an effect has failed. The runner reports the failure, and retries.

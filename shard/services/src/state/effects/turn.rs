@@ -1,4 +1,8 @@
 //! Runs the oldest effects of one value in order, for a short time.
+//!
+//! An *effect* is work outside the cluster that a command asks for. It waits in the value's
+//! *outbox* until the application's handler has run it. A *turn* is one such period of running
+//! effects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,7 +119,11 @@ impl Turn {
         let _next_removal_covers_it = self.remove().await;
     }
 
-    /// Removes the effects that have run, and applies the command of the last.
+    /// Removes the effects that have run from the outbox: `self.handled` and all before it.
+    ///
+    /// If the handler has returned a command for that last effect, the same operation applies the
+    /// command. After a failure, `self.handled` stays set, so the next turn retries the removal
+    /// without calling the handler again.
     async fn remove(&mut self) -> Result<(), Failure> {
         match &self.handled {
             None => {}
@@ -123,8 +131,8 @@ impl Turn {
             Some(Handled { id, command: Some(command) }) => {
                 let completed = match command {
                     Ok(command) => self.outbox.complete_effect(*id, command.clone()).await,
-                    // Keep the original error, which the next turn reports again. `Error` is not
-                    // `Clone`, so build a copy.
+                    // The handler's command could not be encoded. The error stays in `self.handled`
+                    // for the next turn to report again, and is not `Clone`, so copy it.
                     Err(error) => Err(Error::new(error.kind(), error.to_string())),
                 };
                 completed.map_err(|error| Failure::Command { id: self.text(*id), error })?;

@@ -1,4 +1,8 @@
 //! Proposes frames in the name of a principal.
+//!
+//! A *principal* is the name under which the access rules know a client, and the *policy* is the
+//! replicated set of those rules. The node *attributes* a frame by adding that name to its payload,
+//! so that every state machine can check the frame against the policy.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -30,6 +34,7 @@ use crate::shards::ShardsInternals as _;
 /// The future of [`Backend::propose`].
 type Proposing<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;
 
+/// The decision for a frame whose id was already decided with another payload.
 const REUSED: Decision = Decision::Reject(Rejection::IdReused);
 
 /// Why a proposal has failed.
@@ -48,6 +53,7 @@ impl From<ProposeError> for Failure {
 }
 
 impl From<Failure> for ProposeError {
+    /// Turns a denial back into text, because `ProposeError` has no variant for it.
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Denied(denial) => Self::Invalid { reason: denial.message },
@@ -57,7 +63,11 @@ impl From<Failure> for ProposeError {
 }
 
 /// Returns whether a proposal was denied, or rejected for a reused id. A recent change of the
-/// policy can cause either outcome wrongly.
+/// policy can cause either outcome wrongly, so the caller checks such an outcome again.
+///
+/// A lagging node may deny a right that was just granted. And if the first policy appeared between
+/// two attempts, only the second has the principal's name, so its payload differs under the same
+/// id.
 const fn is_doubtful(outcome: &Result<Decision, Failure>) -> bool {
     matches!(outcome, Err(Failure::Denied(_)) | Ok(Decision::Reject(Rejection::IdReused)))
 }
@@ -83,7 +93,8 @@ pub struct Caller {
     /// The node's default rules. `None` if there are none, or if they give the principal all
     /// rights.
     restriction: Option<DefaultRules>,
-    /// Whether other nodes believe this node about the name of a principal.
+    /// Whether other nodes believe this node about the name of a principal. They do unless members
+    /// may be Byzantine. Computed on first use.
     is_believed: OnceLock<bool>,
 }
 
@@ -91,6 +102,7 @@ impl Caller {
     /// Creates the backend of a remote principal. `shards` must belong to `backend`.
     pub fn new(backend: Arc<dyn Backend>, shards: &Shards, principal: &str) -> Self {
         Self {
+            // A remote client must not get the privileges of the program that embeds the node.
             backend: backend.unprivileged().unwrap_or(backend),
             shards: shards.clone(),
             principal: principal.into(),
@@ -134,7 +146,8 @@ impl Caller {
             if !is_doubtful(&outcome) {
                 return Ok(outcome?);
             }
-            // The rare steps are boxed, so that this future stays small.
+            // The outcome may stem from a recent change of the policy, so check it again. This rare
+            // step is boxed, so that this future stays small.
             Box::pin(self.reconsider(frame, outcome, started, within)).await
         }
     }
@@ -163,9 +176,14 @@ impl Caller {
         }
     }
 
-    /// Replaces a denial if the rules were made under another kind of driver. They then deny every
-    /// write, and no grant can help.
+    /// Replaces a denial with one that explains a lockout, if that is its cause.
+    ///
+    /// A lockout follows a switch between a driver that trusts its members and one that does not.
+    /// The old rules then deny every write, and no grant can help.
     fn explain(&self, frames: &[Frame], failure: Failure) -> Failure {
+        // A policy with signing keys needs signed writes, which clients send only where members may
+        // be Byzantine. A policy without keys needs this node to name the author, which works only
+        // where the node is believed. So the policy fits only if exactly one of the two holds.
         let is_locked_out = |frame: &Frame| {
             let policy = self.shards.policy(&frame.shard);
             frame.role() == FrameRole::Mutation
@@ -230,10 +248,13 @@ impl Caller {
     }
 
     /// Checks a write against the node's default rules, if the group's policy has no rule.
+    ///
+    /// The default rules come from the node's settings, so the state machine cannot check them.
     fn check_default_rules(&self, shard: &ShardKey) -> Result<(), Denial> {
         let Some(rules) = &self.restriction else { return Ok(()) };
-        // A frame that is addressed to a specific group is checked against that group's policy, so
-        // that policy must have rules too.
+        // A key can name a group explicitly, instead of the one that has the namespace. The state
+        // machine of the named group checks the frame, so skip the default rules only if that
+        // group's policy has rules too.
         let addressed = shard.address().map(|group| self.shards.policies.of(group));
         if self.shards.policy(shard).is_enforced() && addressed.is_none_or(|it| it.is_enforced()) {
             return Ok(());
@@ -347,12 +368,18 @@ impl Backend for Caller {
         Ok(decisions)
     }
 
+    /// Proposes independent frames together, and yields their results as they arrive, each with the
+    /// index of its frame.
     fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
+        // If this node already refuses one frame, propose them one by one, so that only that one
+        // fails.
         let Ok(prepared) = frames.iter().map(|frame| self.prepare(frame)).collect() else {
             return propose_separately(self, frames, within);
         };
         let (started, mut frames) = (self.now(), Vec::from_iter(frames.into_iter().map(Some)));
-        let sort = move |results: Vec<(usize, Result<Decision, ProposeError>)>| {
+        // Pass final results on at once. Denials and reused ids may stem from a recent change of
+        // the policy, so check those again concurrently, with the original frames.
+        let triage = move |results: Vec<(usize, Result<Decision, ProposeError>)>| {
             let (mut done, doubtful) = (Vec::with_capacity(results.len()), FuturesUnordered::new());
             for (index, result) in results {
                 let (frame, outcome) = (frames[index].take(), result.map_err(Failure::from));
@@ -366,9 +393,14 @@ impl Backend for Caller {
             }
             stream::iter([done]).chain(doubtful)
         };
-        self.backend.propose_each(prepared, within).flat_map_unordered(None, sort).boxed()
+        self.backend.propose_each(prepared, within).flat_map_unordered(None, triage).boxed()
     }
 
+    /// Returns the decision of an earlier frame, as far as this principal may see it.
+    ///
+    /// The node does not know who proposed the frame. So only an administrator gets the reply, and
+    /// another writer of the namespace gets the decision without it. All others get `Forgotten`,
+    /// which reveals nothing about the frame.
     async fn decision(
         &self,
         shard: &ShardKey,
@@ -456,9 +488,11 @@ impl Backend for Caller {
         self.backend.admin()
     }
 
+    /// Returns why the store did not apply the operation of an accepted frame, judging by its
+    /// reply.
     fn refusal(&self, frame: &Frame, reply: &Reply) -> Option<(ErrorKind, String)> {
-        // A database has its own reply format, so its replies cannot be read as refusals of the
-        // store.
+        // If the state machine is an application's database, its replies have their own format, and
+        // must not be read as refusals of the store.
         Outcome::of(frame, reply).refusal().filter(|_| !self.shards.guards_database())
     }
 

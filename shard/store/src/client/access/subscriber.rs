@@ -1,4 +1,7 @@
 //! Shows a subscriber the frames that it may see, as their clients wrote them.
+//!
+//! In the log, a payload may be wrapped with its author's *principal*, the name under which the
+//! access rules know a client. The subscriber gets the operation without that wrapping.
 
 use std::sync::Arc;
 
@@ -42,13 +45,19 @@ impl Subscriber {
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl Handler for Subscriber {
+    /// Passes a batch to the wrapped handler, without the frames that the principal may not watch.
+    ///
+    /// The handler gets the replies only if the principal may read the namespaces of all remaining
+    /// frames.
     async fn handle_with_cursor(
         &self,
         batch: &[Accepted],
         replies: Option<&[Bytes]>,
         cursor: &Cursor,
     ) -> Result<(), HandlerError> {
-        // A frame can have a signed principal or an idempotency key even if there is no policy.
+        // Fast path: without a policy nothing is hidden, so pass the batch on unless a payload
+        // needs unwrapping. A signature or an idempotency key wraps a payload even without a
+        // policy.
         let is_plain =
             |it: &Accepted| operation_of(&it.frame.payload).len() == it.frame.payload.len();
         if batch.is_empty() || !self.shards.has_policy() && batch.iter().all(is_plain) {

@@ -1,4 +1,7 @@
 //! Finds the extensions that have data, such as events or etcd keys. A KV scan does not show it.
+//!
+//! An *extension* is a service that keeps its own tables in a namespace. Namespaces are named
+//! `ORG/NAME`, so a search lists the organisations, and then the namespaces of each.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,6 +82,8 @@ impl Kv {
         let mut total = Uses::new();
         loop {
             let query = envelope::encode_op(EXTENSIONS_IN_USE, &request);
+            // This future runs only if no server answers the query, as in a program that embeds the
+            // node. It then computes the same answer from single reads.
             let collected = collect(reads, &request, within);
             let (uses, next) = ask_server(reads, query, within, collected).await?;
             uses.into_iter().for_each(|(name, found)| add(&mut total, name, found));
@@ -90,6 +95,7 @@ impl Kv {
     }
 }
 
+/// Adds `found` to the total of the extension `name`. An existing total keeps its first namespace.
 fn add(uses: &mut Uses, name: String, found: ExtensionUse) {
     let namespaces = found.namespaces;
     uses.entry(name).and_modify(|it| it.namespaces += namespaces).or_insert(found);
@@ -109,7 +115,8 @@ async fn examine(
     Ok(())
 }
 
-/// Examines about one page of namespaces.
+/// Finds the extensions with data in about one page of the namespaces that the request selects.
+/// Also returns the last examined namespace, if more may follow.
 ///
 /// Only the first listing waits for a read barrier. All later reads are local, and at least as
 /// fresh.
@@ -120,8 +127,11 @@ pub(super) async fn collect(
 ) -> Result<Answer, KvReadError> {
     let mut options = OrgReadOptions::default().within(within);
     let local = ReadOptions::default().within(within).consistency(Consistency::Local);
+    // Start with the requested organisation, or with the one in which the last call stopped. With
+    // neither, the list is empty, and the end of the loop fetches the first organisations.
     let mut orgs = Vec::from_iter(only_org.clone().or_else(|| Some(after.as_ref()?.org().into())));
     let (mut uses, mut examined, mut last_org) = (Uses::new(), 0, None);
+    // `after` applies only to the first organisation, whose listing takes it.
     let mut after = after.as_ref().map(|shard| shard.namespace().to_owned());
     loop {
         for org in orgs {
@@ -133,6 +143,7 @@ pub(super) async fn collect(
                 examine(reads, &namespace.shard, local, &mut uses).await?;
             }
             examined += page.namespaces.len();
+            // Stop if this organisation has more pages, or if this call has examined enough.
             if let Some(last) = page.namespaces.last()
                 && (page.next.is_some() || examined >= PAGE_KEYS_MAX)
             {

@@ -307,6 +307,8 @@ impl Kv {
         let query = crate::envelope::encode_op(crate::kv::kind::SCAN_AT, &(scan, revision));
         let answer = self.reads.query(shard, query, options).await;
         match answer.and_then(|answer| super::read_query_answer(&answer)) {
+            // An older node can only scan the current state. That page is right if the namespace is
+            // still at `revision`.
             Err(error) if error.is_unknown_query() => {
                 Ok(Some(self.scan(shard, scan, options).await?)
                     .filter(|it| it.revision == revision))

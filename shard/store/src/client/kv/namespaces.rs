@@ -307,7 +307,7 @@ impl Kv {
         Ok(RulesDone { position: commit.position, revision })
     }
 
-    /// Returns each group's current state size and limit, read through consensus.
+    /// Returns each group's current state size and its limit, with a linearizable read.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -334,8 +334,11 @@ impl Kv {
             let asked = self.ask(&shard, survey::SIZE, &(), ReadOptions::default().within(within));
             let (bytes, bytes_max) = match asked.await {
                 Ok(size) => size,
+                // A node of release 0.1.5 lacks the query. Propose the operation that sets the
+                // limit instead: with `None`, it changes nothing and returns the same numbers.
                 Err(KvReadError::Refused(_)) => return self.limit_state(None, within).await,
                 Err(error) => {
+                    // This method returns the error type of writes, so wrap the read error.
                     let error = ProposeError::Unreachable { problem: error.to_string() };
                     return Err(SessionError::Propose(error).into());
                 }

@@ -49,7 +49,8 @@ pub(super) async fn request<P: FirstPage>(
     ask_server(reads, envelope::encode_op(P::KIND, &(after,)), within, collected).await
 }
 
-/// Sends a query that a server answers, but the state machine does not know.
+/// Sends a query that the server for remote clients answers itself, by combining many reads. The
+/// state machine does not know such a query.
 ///
 /// If the query is refused, as in a program that embeds the node, this awaits `collected`, which
 /// builds the same answer from single reads.
@@ -59,6 +60,7 @@ pub(super) async fn ask_server<T: DeserializeOwned>(
     within: Duration,
     collected: impl Future<Output = Result<T, KvReadError>>,
 ) -> Result<T, KvReadError> {
+    // Every query needs a namespace, but the server ignores it for these queries.
     let any = ShardKey::new(SYSTEM_ORG, "orgs").expect("both names are valid");
     let answer = reads.query(&any, query, ReadOptions::default().within(within)).await;
     match answer.and_then(|answer| read_query_answer(&answer)) {

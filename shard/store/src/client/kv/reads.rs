@@ -470,6 +470,8 @@ impl Applied {
     }
 
     /// Waits until the applied state is as fresh as `options` requires. Returns the time left.
+    ///
+    /// `options` can ask for a consistency level, and for a minimum revision of the namespace.
     async fn refresh(
         &self,
         shard: &ShardKey,
@@ -480,6 +482,7 @@ impl Applied {
         // Fast path: most local reads require no minimum revision, so they need not read the clock
         // or the shard's revision.
         if at_least == 0 && consistency == Consistency::Local {
+            // Fail if this node has not joined the namespace's group yet.
             self.joined.check(&*self.backend, Some(shard))?;
             return Ok(within);
         }
@@ -500,14 +503,18 @@ impl Applied {
         }
     }
 
-    /// Waits until the namespace has reached a revision.
+    /// Waits until this node has applied revision `at_least` of the namespace. Fails with
+    /// `NotReached` if the cluster has no such revision yet.
     async fn reach(
         &self,
         shard: &ShardKey,
         at_least: u64,
         deadline: Option<Instant>,
     ) -> Result<(), KvReadError> {
+        // A slow batch or query may hold the namespace's lock. Wait for it without blocking the
+        // thread.
         self.local.shards.occupancy().until_free(Some(shard)).await;
+        // Ignore an error for now: the read after the barrier retries or reports it.
         if self.local.has_reached(shard, at_least).unwrap_or(false) {
             return Ok(());
         }

@@ -1,4 +1,7 @@
 //! Queries across organisations, which a server answers by combining many reads.
+//!
+//! Namespaces are named `ORG/NAME`, and one organisation's namespaces can be in several groups. The
+//! server does the reads locally, which saves a remote client one round trip for each.
 
 use bytes::Bytes;
 use quorate_replicator::ShardKey;

@@ -1,4 +1,4 @@
-//! Proposes the actions that move one namespace.
+//! Proposes the actions that move one namespace from a source group to a target group.
 //!
 //! Every decision rests on a reply that stays true: a group's epoch never falls, and a target that
 //! has taken over or declined never reverses that.
@@ -253,6 +253,8 @@ impl Mover<'_> {
                 status.groups.len()
             ));
         };
+        // The node has not joined the target group, for example because the group is still being
+        // created.
         if !target.has_joined() {
             return refuse(target.reason.as_deref().unwrap_or("it has not been founded").into());
         }

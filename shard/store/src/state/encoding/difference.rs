@@ -1,4 +1,8 @@
 //! Compares an encoding with the encoding of what it decodes to.
+//!
+//! A hash table comes back from decoding in another order, which is harmless. An *echo* decodes
+//! bytes and encodes the result again. A *trial* echoes a collection with its items rearranged, to
+//! see whether it keeps their order. A *doubt* is a collection that may be a hash table.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +14,11 @@ use super::trials::{self, Echo};
 use super::unstable::Unstable;
 use crate::msgpack::Head;
 
-/// Checks that `again`, the result of decoding and encoding `first`, has lost nothing. Hash tables
-/// must be sorted in both, and in the results of `echo`.
+/// Checks that `again`, the result of decoding and encoding `first`, has lost nothing. The known
+/// hash tables must be sorted in both, and in the results of `echo`, which repeats that round trip.
 ///
-/// Returns a hash table that the encoder has not noticed, if its order differs this time.
+/// A difference only in the order of a hash table that the encoder has not recognised is no error.
+/// The result then names that table.
 pub(crate) fn check(
     first: &[u8],
     again: &[u8],
@@ -24,23 +29,29 @@ pub(crate) fn check(
     }
     let tree = Tree::of(first)?;
     let changes = |offset| EncodeError::Changes { path: tree.path(offset) };
+    // Maps the offset of each collection that `again` has in another order to a hash of its new
+    // bytes. Fails on any other difference.
     let reordered_in = |again: &[u8]| {
         let mut reordered = Vec::new();
         compare(tree.root(), Tree::of(again)?.root(), &mut reordered).map_err(changes)?;
         Ok::<_, EncodeError>(BTreeMap::from_iter(reordered.into_iter().map(|it| (it.at, it.hash))))
     };
     let mut unexplained = reordered_in(again)?;
-    // An item that loses the sign of its zero is sorted into another place.
+    // Choose the collection to report. Skip one with a `-0.0`: decoding may turn that into `0.0`,
+    // which sorts into another place even if the encoder has recognised the collection.
     let unnoticed = unexplained.keys().copied().find(|at| !tree.node(*at).has_negative_zero());
     let doubt = |&at: &usize| {
         let count = tree.node(at).count().filter(|count| *count > 1)?;
         Some(Doubt { at, items: 0..count, source: FindingSource::Table })
     };
+    // A collection that forgets its order in a trial is a hash table, which explains the
+    // difference.
     let doubts = Vec::from_iter(unexplained.keys().filter_map(doubt));
     for at in trials::find_forgetful(&tree, &doubts, echo) {
         unexplained.remove(&at);
     }
-    // A faulty `Deserialize` changes the order in the same way each time. A hash table does not.
+    // Repeat the round trip for the rest. A faulty `Deserialize` changes the order in the same way
+    // each time, so a collection whose order varies is a hash table too.
     for _ in 0..NEIGHBOURS_AS_PROOF {
         if unexplained.is_empty() {
             return Ok(unnoticed.map(|at| Unstable::Order { path: tree.path(at) }));
@@ -51,8 +62,11 @@ pub(crate) fn check(
     Err(changes(unexplained.into_keys().next().unwrap_or_default()))
 }
 
-/// Returns whether two drafts differ only in the order of maps among `doubts`, and so much that a
-/// trial would sort each of them. That saves the trials for most flattened hash maps.
+/// Returns whether `first` and its echo `again` differ only in the order of maps among `doubts`,
+/// and each such map is shuffled: neither in its old order, nor reversed.
+///
+/// A shuffled map is a hash table, so the encoder can sort it without a trial. That saves the
+/// trials for most flattened hash maps.
 pub(super) fn is_shuffled(
     first: &[u8],
     again: &[u8],
@@ -64,6 +78,7 @@ pub(super) fn is_shuffled(
         let Some(Doubt { items, source: FindingSource::Table, .. }) = doubts.get(at) else {
             return false;
         };
+        // The new position of each doubted item.
         let own = indexes.get(items.clone()).unwrap_or_default();
         !own.is_sorted() && !own.iter().rev().is_sorted()
     };

@@ -59,8 +59,8 @@ pub enum DecodeError {
         /// The limit.
         depth_max: usize,
     },
-    /// A request in the plain encoding is malformed or nested too deeply. This is checked before
-    /// the type decodes the request.
+    /// A command or query in plain MessagePack is malformed or nested too deeply. This is checked
+    /// before the type decodes the request.
     #[error("it is malformed, or nested deeper than {REQUEST_DEPTH_MAX} levels")]
     MalformedRequest,
     /// A stored entry of a [`Map`](crate::state::Map) is not a key and a value.

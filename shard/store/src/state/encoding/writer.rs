@@ -87,16 +87,18 @@ impl Writer {
     /// Returns a writer with the lower nesting limit of commands, so that it is safe to use on a
     /// thread with an ordinary stack.
     pub(crate) fn shallow(bytes_max: usize) -> Self {
+        // Start so deep that only `REQUEST_DEPTH_MAX` levels remain below the limit.
         let mut writer =
             Self { depth: VALUE_DEPTH_MAX - REQUEST_DEPTH_MAX, ..Self::new(bytes_max) };
         writer.findings.depth = writer.depth;
         writer
     }
 
-    /// Appends a value.
+    /// Appends the encoding of a value. Fails if it exceeds the limit on nesting or on size.
     #[inline]
     pub(crate) fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
-        // `findings.depth` is the greatest depth so far, so only a new record can exceed the limit.
+        // `findings.depth` is the greatest depth so far, so check the limit only when going beyond
+        // it.
         if self.depth == self.findings.depth {
             if self.depth == VALUE_DEPTH_MAX {
                 return Err(EncodeError::TooDeep);
@@ -104,6 +106,8 @@ impl Writer {
             self.findings.depth += 1;
         }
         (self.depth, self.owner) = (self.depth + 1, type_name::<T>());
+        // If the caller has asked, note whether any written type is a lock or an atomic. Such a
+        // value can change behind a shared reference.
         if self.has_lock == Some(false) {
             self.has_lock = Some(has_lock(self.owner));
         }
@@ -116,8 +120,11 @@ impl Writer {
         }
     }
 
-    /// Runs `write` for bytes that sorting may move later. No map is set aside meanwhile, because
-    /// such maps are numbered by the order of their placeholders.
+    /// Runs `write` for bytes that sorting may move later, and returns their range.
+    ///
+    /// For a checkpoint, the writer usually sets each `Map` aside, and writes only a placeholder.
+    /// That is suspended during `write`: the maps are numbered by the order of their placeholders,
+    /// which sorting would change.
     fn movable(
         &mut self,
         write: impl FnOnce(&mut Self) -> Written,

@@ -1,4 +1,7 @@
 //! The changes of one shard that this node retains for watches, beyond the replicated change list.
+//!
+//! A *version* is one write to a row, with the row before and after it. The list is in memory, and
+//! is not replicated.
 
 use crate::limits::CHANGE_BYTES;
 use crate::rows::row::Row;
@@ -51,7 +54,7 @@ impl Retained {
         std::hint::black_box(self.list.back().map(|last| last.table));
     }
 
-    /// Returns the oldest version.
+    /// Returns the oldest retained write.
     pub(crate) fn first(&self) -> Option<&Version> {
         self.list.iter().next()
     }

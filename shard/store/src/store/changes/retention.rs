@@ -1,4 +1,7 @@
 //! The bound on the [retained changes](super::retained) of a group, which drops the oldest first.
+//!
+//! A *version* is one retained write to a row. A *run* is a series of consecutive versions of one
+//! shard, that is, one namespace. The queue of runs orders the versions of all shards by age.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
@@ -74,7 +77,9 @@ impl Retention {
 
     /// Drops the oldest versions that exceed the limit. The caller must not hold a shard lock.
     pub(crate) fn trim(&mut self) {
+        // Ask the node's memory budget how many of the retained bytes this group may keep.
         let bytes_max = self.budget.request(self.bytes);
+        // Each iteration drops from the oldest run. Prefetch for several iterations at a time.
         for dropped in 0.. {
             if self.bytes <= bytes_max {
                 break;
@@ -100,11 +105,13 @@ impl Retention {
     /// With many namespaces, each run has a single version, and dropping it causes four cache
     /// misses in a row. Prefetching lets the misses of several runs overlap.
     fn prefetch(&self, mut bytes: u64) {
+        // Take the oldest runs until they cover `bytes`.
         let mut runs = self.runs.iter().take_while(|(_, run_bytes)| {
             let is_wanted = bytes > 0;
             bytes = bytes.saturating_sub(*run_bytes);
             is_wanted
         });
+        // Follow the pointers one level at a time for all runs: lock, state, version and rows.
         let shards: [_; PREFETCH_KEYS] = std::array::from_fn(|_| Some(&runs.next()?.0));
         shards.iter().flatten().for_each(|shard| shard.prefetch());
         // Use `try_read`, because a shard may occur twice. A second read lock would deadlock if a

@@ -7,12 +7,15 @@ use serde::Serialize;
 use super::canonical::Canonical;
 use crate::state::encoding::error::EncodeError;
 
+/// Encodes `value` as plain MessagePack, with named struct fields. Fails if the encoding exceeds
+/// `bytes_max`.
 pub(crate) fn encode(value: &impl Serialize, bytes_max: usize) -> Result<Vec<u8>, EncodeError> {
     let mut limited = Limited(Vec::with_capacity(64), bytes_max);
     match value
         .serialize(Canonical(&mut rmp_serde::Serializer::new(&mut limited).with_struct_map()))
     {
         Ok(()) => Ok(limited.0),
+        // The output is in memory, so a write fails only at the size limit.
         Err(rmp_serde::encode::Error::InvalidValueWrite(_)) => {
             Err(EncodeError::TooLarge(bytes_max))
         }
