@@ -260,25 +260,33 @@ impl<S: 'static> App<S> {
         let Self { name, version, machine, plug_ins, own, handlers, tasks, .. } = self;
         program::set_name(name);
         plug_ins.install();
+        // Add the built-in commands and options to the application's own commands.
         let definition = definition::complete(own.version(versions(name, version)), &machine);
         let is_own = |command: &str| handlers.iter().any(|it| (it.has_command)(command));
         let matches = match definition.clone().try_get_matches() {
             Ok(matches) => matches,
+            // This "error" is the output of `--help` or `--version`.
             Err(error) if !error.use_stderr() => error.exit(),
             Err(error) => {
-                // Nothing is left to do if standard error is closed.
+                // Print the usage error, but hide a private key that was passed by mistake. Nothing
+                // is left to do if standard error is closed.
                 let _ = match without_keys(&error.to_string()) {
                     text if text == error.to_string() => error.print(),
                     text => clap::Error::raw(error.kind(), text.replacen("error: ", "", 1) + "\n")
                         .print(),
                 };
+                // Commands such as `lock run` have other exit codes. Parse again, leniently, to
+                // learn which command was meant.
                 let partial = definition.ignore_errors(true).try_get_matches();
                 return Exit::Usage.code(partial.is_ok_and(|it| runs_child(&it, is_own)));
             }
         };
         let runs_child = runs_child(&matches, is_own);
         let command = matches.subcommand_name().expect("clap requires a command");
+        // Chooses the command's target: a data directory or a cluster. `takes` says which it
+        // allows.
         let select = |global, takes| select(Global { machine, ..global }, &matches, takes);
+        // The application's own commands take precedence over the built-in ones.
         let exit = match handlers.into_iter().find(|it| (it.has_command)(command)) {
             Some(handler) => select(parse(&matches), Takes::Either).map(|global| {
                 dispatch::in_process(&global, None, || (handler.run)(&global, &matches))
@@ -315,9 +323,12 @@ fn versions(name: &str, version: Option<&str>) -> &'static str {
 
 /// Returns whether the command line asks for a built-in command that runs a child process, such as
 /// `lock run`. Those commands use other exit codes, even for an invalid command line.
+///
+/// `is_own` says whether the application defines a command of that name itself.
 fn runs_child(matches: &ArgMatches, is_own: impl Fn(&str) -> bool) -> bool {
     match matches.subcommand().filter(|(command, _)| !is_own(command)) {
         Some(("lock" | "lease", rest)) => rest.subcommand_name() == Some("run"),
+        // `elect --observe` only watches the election.
         Some(("elect", rest)) => rest.get_one("observe") != Some(&true),
         _ => false,
     }

@@ -661,11 +661,14 @@ pub(crate) struct ImportArgs {
     pub(crate) anew: bool,
 }
 
+/// Parses the value of `--encoding`, a label of the WHATWG Encoding Standard.
 fn encoding(name: &str) -> Result<&'static encoding_rs::Encoding, &'static str> {
     encoding_rs::Encoding::for_label_no_replacement(name.as_bytes())
         .ok_or("expected an encoding of the web, such as windows-1252, shift_jis or utf-16le")
 }
 
+/// Parses the value of `--delimiter`: `tab`, `\t`, or one ASCII character other than a quote or a
+/// line break.
 fn delimiter(text: &str) -> Result<u8, &'static str> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),

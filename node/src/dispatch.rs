@@ -1,4 +1,6 @@
 //! Prepares the process for a command, and selects the code of a stock command.
+//!
+//! A *stock* command is one that quorate provides, as opposed to an application's *own* command.
 
 use std::time::Duration;
 
@@ -43,8 +45,10 @@ fn raise_open_file_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
-/// Sets the process up, calls `run`, and reports its failure. `stock` is the command, unless it is
-/// one of the application.
+/// Sets up the process's limits, logging and signals, calls `run`, and reports its failure.
+///
+/// `global` has the options that all commands share. `stock` is the built-in command that `run`
+/// executes, or `None` for an application's own command.
 pub(crate) fn in_process(
     global: &Global,
     stock: Option<&Command>,
@@ -60,6 +64,8 @@ pub(crate) fn in_process(
     let serves = matches!(stock, Some(Command::Serve(_) | Command::EtcdGateway(_)));
     let holds_resources =
         matches!(stock, Some(Command::Dev(_) | Command::EtcdImport(_) | Command::Events(_)));
+    // These commands serve clients or hold something that others wait for, so a full pipe or a
+    // paused terminal must not block them.
     if serves || runs_command || holds_resources {
         stderr::write_in_background();
     }
@@ -71,6 +77,8 @@ pub(crate) fn in_process(
     let subscriber = subscriber.with(exporter.as_ref().map(crate::process::otlp::Exporter::layer));
     // The application may have its own subscriber.
     let _ = subscriber.try_init();
+    // As PID 1 of a container, the process ignores SIGTERM unless it has a handler. Install one
+    // that exits after `delay`. Also make a write beyond `ulimit -f` an error instead of a kill.
     let delay = if stock.is_some() { Duration::ZERO } else { OWN_COMMAND_GRACE };
     let prepared =
         signals::survive_file_size_limit().and_then(|()| signals::end_as_first_process(delay));
@@ -88,10 +96,11 @@ pub(crate) fn report(failure: &Failure) -> Exit {
     failure.exit
 }
 
-/// Shows the progress of a command that can take long.
+/// Shows a progress display for a command that can take long, until the result is dropped. Returns
+/// `None` for other commands.
 fn show_progress(command: &Command) -> Option<ProgressDisplay> {
     match command {
-        // Lines that scroll by are progress enough.
+        // An export to the terminal shows its progress through the lines that it prints.
         Command::Export(arguments) if arguments.out.is_none() && output::is_terminal() => None,
         Command::Export(_) => ProgressDisplay::of("exporting"),
         Command::Backup(arguments) if arguments.command.is_none() => {

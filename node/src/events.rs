@@ -24,18 +24,24 @@ use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
 use crate::terminal::output::print_done;
 
+/// Runs an `events` subcommand on the data directory or cluster that `spec` names. `within` limits
+/// how long it waits for the nodes.
 pub(crate) async fn run(
     spec: TargetSpec,
     command: &EventsCommand,
     within: Within,
     output: Output,
 ) -> Result<Exit, Failure> {
+    // Open the target. `new` has the events to append, and is empty for other subcommands. Only
+    // `append` may create a missing data directory.
     let (new, target) = match command {
         // Read standard input first, so that the data directory is not locked while the user types.
         EventsCommand::Append(arguments) => (to_append(arguments)?, spec.open().await?),
+        // Reading from an archive needs no node.
         EventsCommand::Read(arguments @ EventsReadArgs { from: Some(location), .. }) => {
             return archive::read(location, arguments, output).await;
         }
+        // With `--local`, one node's answer is enough, so the read works without a quorum.
         EventsCommand::Read(EventsReadArgs { local, .. })
         | EventsCommand::List(EventsListArgs { local, .. }) => {
             (Append::default(), spec.local_if(*local).open_existing().await?)

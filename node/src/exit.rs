@@ -28,7 +28,8 @@ pub(crate) enum Exit {
     Denied,
     /// A lock, lease or leadership was not acquired, or was lost.
     NotHeld,
-    /// The child process, as of `lock run`, has exited with this code or could not start.
+    /// The exit code of a child process, such as the command of `lock run`. It is 126 or 127 if the
+    /// child could not start.
     Child(u8),
 }
 
@@ -107,6 +108,8 @@ impl Failure {
     }
 
     /// Reports that a lock, lease or leadership was not acquired, or was lost.
+    ///
+    /// If `message` is a denial by the access rules, the exit code is `Denied` instead.
     pub(crate) fn not_held(message: impl fmt::Display) -> Self {
         match Self::service(message) {
             Self { exit: Exit::Service, message } => Self { exit: Exit::NotHeld, message },
@@ -118,6 +121,7 @@ impl Failure {
     pub(crate) fn service(message: impl fmt::Display) -> Self {
         let message = message.to_string();
         match denial(&message) {
+            // A denial that already says what to do needs no further advice.
             Some(denial) if denial.has_advice() => {
                 Self { exit: Exit::Denied, message: denial.message }
             }

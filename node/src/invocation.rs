@@ -55,8 +55,9 @@ impl<S> Invocation<S> {
         self.target.replicator()
     }
 
-    /// Returns the backend: the layer below the [replicator](Self::replicator), for a command that
-    /// assigns the ids of its frames itself.
+    /// Returns the backend, the low-level API below the [replicator](Self::replicator). Use it if
+    /// the command assigns the ids of its frames (its writes) itself, for example to retry them
+    /// safely after a restart.
     pub fn backend(&self) -> Arc<dyn Backend> {
         self.target.backend()
     }

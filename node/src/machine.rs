@@ -28,6 +28,9 @@ impl Machine {
     /// Returns the state machine with which to read data that the machine `name` has written. That
     /// is the program's own machine, except that a program with the built-in store can also read
     /// the data of `Stateless`.
+    ///
+    /// `Shards` is the built-in store. `Stateless` is the machine that only keeps writes for
+    /// subscribers.
     pub(crate) fn for_data_of(&self, name: &str) -> Self {
         match self {
             Self::Shards(_) if name == Stateless.name() => {
@@ -37,8 +40,9 @@ impl Machine {
         }
     }
 
-    /// Returns the state machine for the data directory of `config`. Errors are ignored here,
-    /// because opening the directory reports them.
+    /// Returns the state machine that can read the data directory of `config`, which records the
+    /// name of the machine that wrote it. Errors are ignored here, because opening the directory
+    /// reports them.
     pub(crate) fn for_directory(&self, config: &Config) -> Self {
         match builtin::data_dir_info(&config.node.data_dir) {
             Ok(Some(info)) if config.node.durability == Durability::Disk => {
@@ -48,13 +52,16 @@ impl Machine {
         }
     }
 
-    /// Returns a factory of machines that inspect the stopped data directory of `config`.
+    /// Returns a factory that creates an empty state machine for each group. Commands use them to
+    /// inspect the data directory of `config` while its node is stopped.
     pub(crate) fn offline(
         &self,
         config: &Config,
     ) -> impl Fn(GroupId) -> Box<dyn StateMachine> + Send + Sync + use<> {
         let (machine, config) = (self.for_directory(config), config.clone());
         move |group| match &machine {
+            // The built-in store with the application's extensions. `build` also returns a handle
+            // for reads, which is not needed here.
             Self::Shards(extend) => Box::new(extend(builtin::offline_shards(&config)).build().0),
             Self::Custom(create) => of_group(create(), group),
         }

@@ -1,4 +1,9 @@
 //! Starts a node: its stores, its cores and its threads.
+//!
+//! A *core* is one consensus group without I/O: its protocol and its state machine. A *round* is
+//! one pass of the event loop that drives all cores, usually on the *engine thread*. In *lockstep*,
+//! a mode for repeatable tests, a node has no threads and does all its work on the async runtime. A
+//! *database* is a state machine that keeps its state in its own files.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -61,6 +66,8 @@ use crate::threads::workers::{CheckpointWork, CloseDeadline, FetchJob, Worker};
 use crate::threads::{lockstep, workers};
 
 /// Opens the data directory, recovers its state, and starts the threads.
+///
+/// `machine` is the state machine of the first group, and creates those of the other groups.
 pub(crate) fn start(
     driver: &dyn ConfiguredDriver,
     config: &HostConfig,
@@ -74,13 +81,18 @@ pub(crate) fn start(
     let routing = Routing::new(machine.router(), config)?;
     files::check(config)?;
     let name = machine.name();
+    // A code change can alter what old log entries do, unless the state machine has no state.
     let may_be_outdated = name != Stateless.name();
     let mut machines = machines(machine, config.all_groups())?;
     let has_databases = machines[0].own_disk().is_some();
+    // Whether the state has replicated types: Rust types of the application that the cluster
+    // stores.
     let has_types = !has_databases && machines[0].application().is_some();
-    // The databases of a node in memory are temporary.
+    // Open the files. A durable database is opened with them, by the state machine that owns it. A
+    // node in memory gets temporary databases later.
     let are_durable = has_databases && env.durability == Durability::Disk;
     let owners = if are_durable { &mut machines[..] } else { &mut [] };
+    // If peers can send snapshots, opening may repair a corrupt checkpoint by discarding it.
     let gets_snapshots =
         driver.capabilities().offers(Capability::Repair) && env.transport.is_some();
     let purpose = Purpose::Start(gets_snapshots.then_some(driver));
@@ -102,16 +114,22 @@ pub(crate) fn start(
         gets_snapshots,
     };
 
+    // Recover the groups. A note records a group's earlier panics and state differences. `Edits`
+    // checks that this build of the program loses no stored value of a replicated type.
     let notes = Notes::of(&opened.directory);
     let noted = notes.for_start(config.all_groups())?;
     let edits = has_types.then(|| Edits::of(&opened.directory, config)).transpose()?;
     let stored = opened.groups.into_iter().zip(machines);
     let mut cores =
         startup.open_cores(&opened.directory, stored, databases, noted, &notes, edits.as_ref())?;
+    // For each group: how this build differs from the stored data, and the file in which a node
+    // without peers records the results of its commands.
     let (found, results): (Vec<_>, Vec<_>) = cores.prepared.drain(..).unzip();
     let is_alone = cores.slots.iter().all(|slot| slot.core.is_alone());
     let mut groups = startup.publish(cores);
 
+    // Divide the disk space. Then refuse a build that would lose data. If an override accepts the
+    // loss, `place` says where to make a safety copy, and how many bytes must stay free.
     let (disk, identity) = (opened.directory.disk(), opened.directory.identity().clone());
     let (room, survey) = startup.plan_room(&disk, &opened.log, &mut groups).unzip();
     if let Some(edits) = &edits {
@@ -121,6 +139,7 @@ pub(crate) fn start(
         edits.check_start(&found, is_alone, place)?;
     }
 
+    // Start the threads. The scrub rereads all files in the background to find corruption.
     let thread_failed = |error: io::Error| OpenError::Driver {
         driver: driver.name().into(),
         problem: format!("a thread could not be started: {error}"),
@@ -142,13 +161,16 @@ pub(crate) fn start(
 
 /// Where the rounds of a node run, and the seed of their random choices.
 struct Execution {
+    /// The queue of commands for the event loop. It also picks the thread that runs each round.
     inbox: Arc<Inbox<Command>>,
-    /// Whether rounds may run outside of the engine thread.
+    /// Whether a caller or an async task may run a round itself, which saves a switch to the engine
+    /// thread.
     inline: bool,
     seed: u64,
 }
 
 impl Execution {
+    /// Chooses between lockstep, inline rounds, and rounds only on the engine thread.
     fn choose(
         config: &HostConfig,
         env: &Env,
@@ -156,19 +178,23 @@ impl Execution {
         machines: &[Box<dyn StateMachine>],
         has_durable_databases: bool,
     ) -> Self {
+        // A state machine that may block must not run on a caller's thread or in an async task.
         let may_inline =
             config.inline_rounds && !machines.iter().any(|machine| machine.may_block());
-        // A database on a simulated disk has nothing to wait for.
+        // Lockstep also needs state machines that never block. A database normally may, but on a
+        // simulated disk it has nothing to wait for.
         let never_blocks =
             may_inline || config.inline_rounds && has_durable_databases && config.is_disk_simulated;
         let lockstep_seed = lockstep::seed(config, env, runtime).filter(|_| never_blocks);
-        // A program may pass the same seed at each start. Peers could then answer a new request
-        // with their reply to one from before the restart.
+        // Randomise the seed of a node with peers, except in lockstep. A program may pass the same
+        // seed at each start, and the node would then repeat its request ids. It could mistake a
+        // reply from before the restart for the answer to a new request.
         let seed = lockstep_seed.unwrap_or_else(|| match env.transport {
             Some(_) => RandomState::new().hash_one(env.seed),
             None => env.seed,
         });
-        // A paused runtime must see the node as busy or idle, which only the engine thread tracks.
+        // A test runtime with paused time advances its clock when all work is idle. It must
+        // therefore know whether the node is busy, which only the engine thread tracks.
         let inline = may_inline && !env.clock.follows_runtime();
         let inbox = Arc::new(match lockstep_seed {
             Some(_) => Inbox::lockstep(config.requests_max),
@@ -184,31 +210,44 @@ struct Startup<'a> {
     config: &'a HostConfig,
     env: Env,
     runtime: Handle,
+    /// Reads the log of all groups.
     reader: LogReader,
+    /// Identifies this node's log. A database stores it with each commit.
     stamp: Stamp,
     execution: Execution,
+    /// Whether the node keeps applied frames until their subscribers release them.
     keeps_frames: bool,
+    /// Whether a code change may have altered what old log entries do. A peer without state should
+    /// then get a snapshot instead of replaying them.
     may_be_outdated: bool,
+    /// Whether the state machines keep their state in their own files.
     has_databases: bool,
+    /// Whether the node can replace corrupt state with a snapshot from a peer.
     gets_snapshots: bool,
 }
 
 /// The recovered cores, and their checkpoint stores, by group.
 #[derive(Default)]
 struct Cores {
-    /// The results of [`Edits::prepare`], for each group with replicated types.
+    /// For each group with replicated types: how this build differs from the stored data, and the
+    /// file in which a node without peers records the results of its commands.
     prepared: Vec<(Found, ResultsFile)>,
     stores: Vec<Arc<CheckpointStore>>,
+    /// Each core, with the event loop's data about it.
     slots: Vec<GroupSlot>,
+    /// Why a group without data has not created a new cluster, and waits to be added to one.
     founding_refusal: Option<String>,
 }
 
 /// The groups, once other threads can see their status.
 struct Groups {
+    /// Sends and receives snapshots. `None` without a transport.
     snapshots: Option<Arc<Snapshots>>,
+    /// The status and the command queue, which other threads use.
     shared: Arc<Shared>,
-    /// Empty once the checkpoint thread owns the stores.
+    /// The checkpoint store of each group. Empty once the checkpoint thread owns the stores.
     stores: Vec<Arc<CheckpointStore>>,
+    /// Each core, with the event loop's data about it.
     slots: Vec<GroupSlot>,
     /// When the recovery ended. All timers of the node start from this time.
     now: Duration,
@@ -216,18 +255,28 @@ struct Groups {
 
 /// The parts of the data directory that the event loop owns.
 struct Storage {
+    /// The open directory, its log, and the background check for corruption.
     files: Files,
+    /// The files that record each group's panics and state differences.
     notes: Notes,
+    /// Checks that a code change loses no stored value. `None` without replicated types.
     edits: Option<Edits>,
+    /// Divides the disk space between the log and the checkpoints. `None` for a node in memory.
     room: Option<Room>,
 }
 
 /// The background threads that do blocking work for the event loop.
 struct Workers {
+    /// Reads old log entries for lagging peers and subscribers.
     fetches: Worker<FetchJob>,
+    /// Times calls out while a round blocks.
     watchdog: Arc<Watchdog>,
+    /// Records the results of commands while the node has no peers. `None` unless the node has
+    /// replicated types and a disk.
     results: Option<ResultsWriter>,
+    /// Stores checkpoints and installs snapshots. `None` if the node keeps no checkpoints.
     checkpoints: Option<Worker<CheckpointWork>>,
+    /// Set at shutdown to the time at which the checkpoint thread abandons its work.
     close_deadline: CloseDeadline,
 }
 
@@ -235,10 +284,16 @@ struct Workers {
 struct Handles {
     shared: Arc<Shared>,
     snapshots: Option<Arc<Snapshots>>,
+    /// Times calls out while a round blocks.
     watchdog: Arc<Watchdog>,
+    /// The checkpoint store of each group, or empty if the node keeps none. The references are
+    /// weak, so that a handle does not keep the files of a closed node open.
     checkpoints: Vec<Weak<CheckpointStore>>,
+    /// For each group, the driver's checks that can run outside the event loop, such as of
+    /// signatures.
     inspectors: Vec<Option<Arc<dyn Inspector>>>,
     disk: Arc<dyn Disk>,
+    /// Says to which cluster and node the data directory belongs.
     identity: Identity,
 }
 
@@ -250,6 +305,10 @@ impl Startup<'_> {
     }
 
     /// Recovers the core of each group from its checkpoint and its log.
+    ///
+    /// `databases` has the open database of each group, or is empty. `noted` has each group's note,
+    /// the record of its earlier panics and state differences, as read from `notes`. `edits` checks
+    /// replicated types against code changes.
     fn open_cores(
         &self,
         directory: &DataDir,
@@ -265,11 +324,16 @@ impl Startup<'_> {
         for (number, (mut stored, mut machine)) in (0..).zip(groups) {
             let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
             let mut note = noted.remove(&group).unwrap_or_default();
+            // A checkpoint without a position is the placeholder for a corrupt one that was set
+            // aside. The group has then lost its state, unless a database holds it.
             if !self.has_databases
                 && stored.checkpoints.latest().is_some_and(|meta| meta.position.is_empty())
             {
                 note = note.without_state();
             }
+            // Choose the state from which the core starts. For the last case, `open_copy` returns
+            // the stored checkpoint, or loads it into a temporary database if the machine needs
+            // one.
             let mut checkpoint = match databases.next() {
                 _ if note.is_state_lost => {
                     Some(RecoveredCheckpoint::lost(stored.checkpoints.latest()))
@@ -282,11 +346,17 @@ impl Startup<'_> {
                 )?,
                 None => open_copy(group, &mut *machine, stored.checkpoint()?)?,
             };
-            let log = replayed(&stored);
+            // Show the program the frames that the log has beyond the checkpoint, if it asks for
+            // them.
+            let replayed_indexes = replayed(&stored);
             if let Some(on_unapplied) = &env.on_unapplied {
-                frames_after(log.start() - 1, &stored.recovered.entries)
+                frames_after(replayed_indexes.start() - 1, &stored.recovered.entries)
                     .for_each(|frame| on_unapplied(&frame));
             }
+            // Decide whether the group may start with the configured members, which creates it if
+            // it has no data. Otherwise it starts without members, and waits to be added. The first
+            // `config.groups` groups are the cluster's original ones. For a group added later, the
+            // answer depends on whether this node is the only member of the first group.
             let may_found = match cores.slots.first().filter(|_| group.number() >= config.groups) {
                 None => founding.allows_home(&stored)?,
                 Some(GroupSlot { core, .. }) => founding.allows_added(&stored, core.is_alone()),
@@ -299,9 +369,10 @@ impl Startup<'_> {
                 checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
                 log: stored.recovered,
             };
-            let mut core = config.core(group, env.node, env.durability == Durability::Memory);
-            core.checkpoint.stored = self.keeps_checkpoints();
-            let core = driver.open(core, start, env.clock.now());
+            let is_in_memory = env.durability == Durability::Memory;
+            let mut core_config = config.core(group, env.node, is_in_memory);
+            core_config.checkpoint.stored = self.keeps_checkpoints();
+            let core = driver.open(core_config, start, env.clock.now());
             drop(checkpoint);
             // Restoring is the first step that checks the checkpoint against its digests. If it is
             // corrupt, mark the directory, so that the next start examines all files.
@@ -310,7 +381,7 @@ impl Startup<'_> {
             }
             let mut core = core?;
             if let Some(edits) = edits.filter(|_| env.durability == Durability::Disk) {
-                cores.prepared.extend(edits.prepare(&mut core, log)?);
+                cores.prepared.extend(edits.prepare(&mut core, replayed_indexes)?);
             }
             self.enable(&mut core, group, note, notes);
             cores.slots.push(GroupSlot::new(core));
@@ -320,15 +391,23 @@ impl Startup<'_> {
         Ok(cores)
     }
 
-    /// Enables the features that a running node needs and offline work does not, such as jobs.
+    /// Enables the features that a running node needs and offline commands do not. One is jobs,
+    /// which run the state machine's blocking work on other threads.
+    ///
+    /// `note` is the group's record of earlier panics and state differences.
     fn enable(&self, core: &mut HostCore<Waiters>, group: GroupId, note: Note, notes: &Notes) {
+        // Let the driver look up the tags of the entries that the log still has, such as Raft
+        // terms.
         let tag_at = &|index| self.reader.tag(group, index);
         core.set_retained_log(RetainedLog { tag_at, may_be_outdated: self.may_be_outdated });
         core.enable_jobs();
+        // Nodes compare their values only if they run the same executable, which the build id
+        // names. Queries get their own threads. A repeatable test must depend on neither.
         if !self.execution.inbox.is_lockstep() {
             core.set_build(*crate::disk::build_id::BUILD);
             core.run_reads_with(crate::threads::read_threads::run);
         }
+        // If the application has panicked on a command, the operator may have approved skipping it.
         core.set_approval(note.panic.as_ref().and_then(|_| notes.approval(group)));
         core.enable_notes(note);
     }
@@ -348,12 +427,15 @@ impl Startup<'_> {
             let config = SnapshotsConfig {
                 is_lockstep: inbox.is_lockstep(),
                 has_databases: self.has_databases,
+                // A seal is a hash of a whole checkpoint, which validators compare.
                 needs_seals: slots[0].core.compares_snapshots(),
                 ..config.snapshots.clone()
             };
             let snapshots = snapshots(transport, runtime, config, inbox);
             for ((group, store), slot) in (0..).map(GroupId::new).zip(&stores).zip(&slots) {
                 snapshots.serve(group, store, self.reader.clone());
+                // A group that has lost its state must accept a snapshot even at the index that its
+                // checkpoint already has.
                 if slot.core.awaits_snapshot() {
                     snapshots.lose_state(group);
                 }
@@ -363,7 +445,10 @@ impl Startup<'_> {
         Groups { snapshots, shared, stores, slots, now }
     }
 
-    /// Divides the disk space for the first time. Returns `None` for a node in memory.
+    /// Divides the disk space between the log and the checkpoints for the first time.
+    ///
+    /// Returns the `Room`, which repeats that decision while the node runs, and the `Survey`, which
+    /// measures the free space for it. Returns `None` for a node in memory.
     fn plan_room(
         &self,
         disk: &Arc<dyn Disk>,
@@ -374,6 +459,7 @@ impl Startup<'_> {
             return None;
         }
         let Groups { snapshots, shared, stores, slots, now } = groups;
+        // A shared counter of the bytes that were missing when a snapshot was refused.
         let lacking = snapshots.as_deref().map(Snapshots::lacking_bytes).unwrap_or_default();
         let (mut room, survey) = Room::new(
             self.config,
@@ -385,12 +471,16 @@ impl Startup<'_> {
         );
         // The log must know its size limit before it preallocates a spare segment.
         let demands = slots.iter_mut().map(|slot| slot.core.space_demand(*now));
-        let space = room.decide(*now, demands, &BTreeSet::new(), false);
+        let (corrupt_groups, is_backup_running) = (BTreeSet::new(), false);
+        let space = room.decide(*now, demands, &corrupt_groups, is_backup_running);
         shared.status_cache().metrics.space = space;
+        // Only the log's limit has taken effect. Make the first round decide again and do the rest.
         room.expire();
         Some((room, survey))
     }
 
+    /// Starts the scrub, which slowly rereads all files to find corruption early. It also measures
+    /// the free disk space, with `survey`.
     fn start_scrub(
         &self,
         directory: &DataDir,
@@ -399,6 +489,7 @@ impl Startup<'_> {
     ) -> io::Result<Scrubbing> {
         let shared = Arc::clone(&groups.shared);
         let scrubber = Scrubber::new(directory, self.reader.clone(), groups.stores.clone());
+        // These facts determine from where the node can repair a corrupt file.
         let sources = Sources {
             has_database: self.has_databases,
             gets_snapshots: self.gets_snapshots,
@@ -442,12 +533,16 @@ impl Startup<'_> {
         Ok(self.into_node(routing, handles))
     }
 
-    /// Starts the workers. The checkpoint thread takes the stores of `groups`.
+    /// Starts the background threads. The checkpoint thread takes the stores of `groups`.
+    ///
+    /// `results` has the files in which a node without peers records the results of its commands.
     fn start_workers(&self, groups: &mut Groups, results: Vec<ResultsFile>) -> io::Result<Workers> {
         let Self { config, env, reader, execution: Execution { inbox, .. }, .. } = self;
         let weak_stores = groups.stores.iter().map(Arc::downgrade).collect();
         let fetches = workers::fetches(reader.clone(), weak_stores, Arc::clone(inbox))?;
         let watchdog = Watchdog::start(Arc::clone(inbox), Arc::clone(&env.clock))?;
+        // A paused test clock would not wait for a thread, so such a node writes results without
+        // one.
         let is_inline = inbox.is_lockstep() || env.clock.follows_runtime();
         let results = (!results.is_empty())
             .then(|| ResultsWriter::start(results, Arc::clone(&watchdog.held), is_inline))
@@ -463,6 +558,7 @@ impl Startup<'_> {
                 Arc::clone(&groups.shared),
                 close_deadline.clone(),
             )?;
+            // In lockstep, a simulated disk can make checkpoints take time.
             checkpoints = Some(match config.disk.clone().filter(|_| inbox.is_lockstep()) {
                 Some(disk) => lockstep::delay_checkpoints(started, disk, self.runtime.clone()),
                 None => started,
@@ -479,16 +575,19 @@ impl Startup<'_> {
     ) -> Option<Network> {
         let (transport, snapshots) = self.env.transport.clone().zip(groups.snapshots.clone())?;
         let (shared, clock) = (Arc::clone(&groups.shared), Arc::clone(&self.env.clock));
+        // Answers the peers that ask, before they repair corruption, whether a quorum exists.
         let answerer = Answerer { shared, clock, transport: Arc::downgrade(&transport) };
         let (inspectors, runtime) = (inspectors.to_vec(), self.runtime.clone());
         let may_lie = self.driver.capabilities().members_may_lie();
         let network = Network::start(
             transport, snapshots, answerer, inspectors, may_lie, runtime, groups.now,
         );
+        // The transport's tasks end with the async runtime, so the health check must notice that.
         groups.shared.watch_runtime(&self.runtime);
         Some(network)
     }
 
+    /// Assembles the state of the event loop from the started parts. The loop does not run yet.
     fn rounds(
         &self,
         groups: Groups,
@@ -500,6 +599,8 @@ impl Startup<'_> {
         let Groups { shared, slots, now, .. } = groups;
         let Storage { files, notes, edits, room } = storage;
         let Workers { fetches, watchdog, results, checkpoints, close_deadline } = workers;
+        // If the clock is the runtime's, which a test may pause, tell the runtime when the node is
+        // busy.
         let runtime_time = env
             .clock
             .follows_runtime()
@@ -540,7 +641,7 @@ impl Startup<'_> {
         }
     }
 
-    /// Hands the rounds to the engine thread, or to the callers of a node in lockstep.
+    /// Starts the event loop: on a new engine thread, or in lockstep on the threads of its callers.
     fn run(&self, rounds: Rounds) -> io::Result<()> {
         let Execution { inbox, inline, .. } = &self.execution;
         if inbox.is_lockstep() {
@@ -551,14 +652,17 @@ impl Startup<'_> {
                 .name("quorate-engine".into())
                 .spawn(move || served.run_thread(Box::new(rounds)))?;
         }
-        // A node without a transport must keep working when its runtime is idle or gone.
-        if inbox.is_lockstep() || *inline && self.env.transport.is_some() {
+        // Spawn the async task that runs rounds too. Lockstep needs it in place of the engine
+        // thread. A node without a transport gets no task, because it must keep working when its
+        // runtime is idle or gone.
+        if inbox.is_lockstep() || (*inline && self.env.transport.is_some()) {
             let inbox = Arc::clone(inbox);
             self.runtime.spawn(async move { inbox.run_task().await });
         }
         Ok(())
     }
 
+    /// Builds the object that serves the node's API calls. `routing` maps namespaces to groups.
     fn into_node(self, routing: Routing, handles: Handles) -> Arc<HostNode> {
         let Self { driver, config, env, runtime, reader, keeps_frames, has_databases, .. } = self;
         let Handles { shared, snapshots, watchdog, checkpoints, inspectors, disk, identity } =
@@ -584,7 +688,8 @@ impl Startup<'_> {
             groups: config.all_groups(),
             routing,
             shared,
-            // A database's checkpoint holds an opaque export, so readers cannot pin it.
+            // These stores serve reads of a checkpoint's keys. A database's checkpoint has no such
+            // keys, only an opaque dump, so readers get no store.
             checkpoints: if has_databases { Vec::new() } else { checkpoints },
             transport: env.transport,
             snapshots,
@@ -623,6 +728,8 @@ fn check_transport(env: &Env) -> Result<(), OpenError> {
     })
 }
 
+/// Refuses groups added after the cluster's creation if the driver tolerates malicious members. A
+/// new group would start with the founders as its members, although some may have been removed.
 fn check_added_groups(driver: &dyn ConfiguredDriver, config: &HostConfig) -> Result<(), OpenError> {
     let name = driver.name();
     if config.added_groups == 0 || !driver.capabilities().members_may_lie() {

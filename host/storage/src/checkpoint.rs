@@ -299,10 +299,12 @@ impl CheckpointStore {
     /// Reopens the file after a write hit a full disk, because redb refuses all further operations.
     /// If the disk is too full even for that, the next write tries again.
     fn reopen(&self) -> Result<(), CheckpointError> {
+        // Reuse the known checksums of the file's pages.
         let sums = self.current.lock().database.as_ref().map(|it| it.sums()).unwrap_or_default();
         let open =
             || open_checkpoint(&*self.disk, &self.paths.file, self.mode, self.cache_bytes, &sums);
-        // This releases the disk space that the failed write used.
+        // Open the file twice. Closing it in between truncates its free pages, which releases the
+        // disk space that the failed write used.
         let trim =
             |it: Current| it.database.and_then(Arc::into_inner).map(Database::trim_and_close);
         match open().map(trim).and_then(|_| open()) {

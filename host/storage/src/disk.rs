@@ -122,7 +122,8 @@ pub trait Disk: Debug + Send + Sync + 'static {
         None
     }
 
-    /// Like [`simulated_flush_time`](Self::simulated_flush_time), for a whole checkpoint.
+    /// Returns how long writing a checkpoint takes on a paused test clock, if a test has set that.
+    /// A real disk returns `None`.
     fn simulated_checkpoint_time(&self) -> Option<Duration> {
         None
     }

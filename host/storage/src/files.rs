@@ -26,6 +26,7 @@ pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// [`ErrorKind::Unsupported`] if the file system cannot flush directories.
 pub fn flush(directory: &File) -> io::Result<()> {
     directory.sync_all().map_err(|error| match error.kind() {
+        // Such a file system answers with `EINVAL`, or says that the call is not supported.
         ErrorKind::InvalidInput | ErrorKind::Unsupported => io::Error::new(
             ErrorKind::Unsupported,
             "the file system cannot flush a directory, so a crash could lose new files; use a \

@@ -23,10 +23,12 @@ use crate::terminal::output_file::{Access, OutputFile};
 use crate::terminal::progress;
 use crate::terminal::stderr::eprint_line;
 
-/// The extensions that cause no warning about omitted data. Their data is either in the export, or
-/// is not content that a user expects there.
+/// The extensions (services of the store) that cause no warning about omitted data. The data of
+/// `kv` is in the export, and users do not expect locks or access rules there.
 const NOT_MISSED: [&str; 3] = ["kv", "locks", "rules"];
 
+/// Exports from the data directory or cluster that `spec` names, to standard output or to the file
+/// of `--out`. `within` limits how long each read waits.
 pub(crate) async fn run(
     spec: TargetSpec,
     arguments: &ExportArgs,
@@ -129,6 +131,8 @@ impl Export<'_> {
     async fn write_page(&mut self, page: OrgPage) -> Result<Option<Scan>, Failure> {
         page.parts.iter().try_for_each(|part| self.write(&part.shard, &part.entries))?;
         let Some(mut next) = page.next else { return Ok(None) };
+        // A page has one part for each namespace, and the last part may be incomplete. The next
+        // page could see a later revision, so finish that namespace here, and continue after it.
         if let Some(part) = page.parts.last()
             && let Some(last) = part.entries.last()
         {
@@ -139,6 +143,8 @@ impl Export<'_> {
         Ok(Some(Scan::all().after(next)))
     }
 
+    /// Writes the keys of the namespace `shard` that `scan` selects, page by page. All pages are
+    /// read at `revision`, or with `None` at the revision of the first page.
     async fn namespace(
         &mut self,
         shard: &ShardKey,
@@ -176,19 +182,26 @@ impl Export<'_> {
     }
 
     /// Reports the data that the export format cannot hold, such as events and times to live.
+    ///
+    /// If there is any, the export ends with exit code 1.
     async fn report_omissions(&mut self, arguments: &ExportArgs) -> Result<(), Failure> {
         let (kv, within) = (self.kv, self.options.within);
+        // Ask which extensions (services of the store, such as events) have data in the exported
+        // namespaces. Each comes with the number of those namespaces, and the first of them.
         let uses = match &arguments.namespace {
             Some(shard) => kv.extensions_of(shard, within).await,
             None => kv.extensions_in_use(arguments.org.as_deref(), within).await,
         };
         let mut omitted = match uses {
+            // The node runs an older version, which lacks this query.
             Err(error) if error.is_unknown_query() => {
                 vec!["any events, etcd keys and typed values, which this node cannot count".into()]
             }
             uses => {
                 let uses = uses.map_err(|error| read_failure(kv, error))?.into_iter();
                 let missed = uses.filter(|(name, it)| {
+                    // Members announce their etcd URLs in a namespace of their own. That is not
+                    // user data.
                     let is_only_urls = name == "etcd"
                         && it.namespaces == 1
                         && (it.first.org(), it.first.namespace()) == URLS_NAMESPACE;

@@ -121,6 +121,9 @@ fn open_regular(file: &Path) -> Result<File, Failure> {
 }
 
 /// Imports a file. Problems with single lines go into the summary; an error aborts the import.
+///
+/// `state_dir` stores the progress, so that a later run can resume. With `None`, nothing is stored.
+/// `within` is how long a request may stay unanswered.
 async fn import(
     backend: &Arc<dyn Backend>,
     state_dir: Option<&Path>,
@@ -131,6 +134,8 @@ async fn import(
         (&source, source.identity());
     let (options, digest, bytes_total) = (*options, *digest, *bytes_total);
     let status = backend.status();
+    // The session lets the cluster detect repeated lines. An unfinished import of the same file
+    // with the same options has the same `identity`, and its session is resumed.
     let (session, resumed) = Session::begin(backend, state_dir, &identity, options, within)?;
     let mut import = Import {
         file: &options.file,
@@ -146,6 +151,7 @@ async fn import(
         progress: ImportProgress::new(bytes_total, options.report_every),
         summary: Summary::new(&options.file, &digest, resumed, &status),
     };
+    // Tell the user what was detected about the file, such as skipped title lines.
     import.source.notes().iter().for_each(|note| import.progress.log(note));
     if resumed {
         import.progress.log("resuming the unfinished import of this file");

@@ -257,6 +257,9 @@ async fn list(
 
 /// Reads one page of a scan. Pass the `revision` of the first page for all later pages, so that the
 /// listing never shows half of a transaction.
+///
+/// `shard` is the namespace. With `None`, the page is read at the current revision. Fails if the
+/// node no longer has the history for `revision`.
 pub(crate) async fn page_at(
     kv: &Kv,
     shard: &ShardKey,

@@ -95,7 +95,10 @@ fn present_value(
     shard: &ShardKey,
     key: &str,
 ) -> Result<Option<Bytes>, Failure> {
+    // Only the built-in store has keys. `extend` adds the application's extensions to it.
     let Machine::Shards(extend) = machine else { return Ok(None) };
+    // `verify` replays each group into a state machine from this factory. Keep a handle to each
+    // machine's state, to read the key afterwards.
     let states = Mutex::new(Vec::new());
     let replayed = plug_ins::drivers().verify(
         config,

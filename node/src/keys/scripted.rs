@@ -124,8 +124,10 @@ fn stopped() -> ProposeError {
 pub(crate) struct Scripted(Mutex<ScriptState>);
 
 impl Scripted {
+    /// Creates a backend whose random faults are determined by `seed`.
     pub(crate) fn new(seed: u64) -> Arc<FakeReplicator<Self>> {
         FakeReplicator::new(Self(Mutex::new(ScriptState {
+            // The generator's state must not be zero.
             random: seed | 1,
             ..ScriptState::default()
         })))

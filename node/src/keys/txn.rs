@@ -98,6 +98,7 @@ fn result_text(key: &str, result: &TransactionResult) -> String {
 /// Why the arguments do not form a valid transaction.
 #[derive(Debug, PartialEq, thiserror::Error)]
 enum SyntaxError {
+    /// The arguments end too early. `missing` describes the word that must follow.
     #[error("the transaction ends before {missing}")]
     Incomplete { missing: &'static str },
     #[error("the transaction ends before the key of `{condition}`")]
@@ -113,6 +114,7 @@ enum SyntaxError {
     Revision { word: String },
     #[error("unknown step `{word}`; expected put, del or get")]
     UnknownStep { word: String },
+    /// The `word` after `ttl` is not a valid time to live.
     #[error("ttl {word}: {cause}")]
     TimeToLive { word: String, cause: DurationError },
 }

@@ -147,10 +147,11 @@ impl<'a> Job<'a> {
 /// allocator turns them off for this process before `main`, and children inherit that setting.
 #[cfg(target_os = "linux")]
 fn restore_huge_pages() {
+    // This process has lost its original setting, so read that of its parent.
     let caller = Pid::as_raw(rustix::process::getppid());
     let status = std::fs::read_to_string(format!("/proc/{caller}/status")).unwrap_or_default();
     if status.contains("THP_enabled:\t1") {
-        // The command also works without them.
+        // `false` enables huge pages. Ignore an error, because the command also works without them.
         let _ = rustix::thread::disable_transparent_huge_pages(false);
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand};
 use quorate::ShardKey;
 
+/// The examples and notes at the end of `quorate lock --help`.
 pub(crate) const LOCK_HELP: &str = "\
 Examples:
   quorate --connect client.toml lock run acme/jobs nightly -- ./report.sh

@@ -1,5 +1,7 @@
 //! The part that `lock`, `lease` and `elect` share: waiting for a lock, and running a command under
 //! it.
+//!
+//! A *hold* is the lock, lease or leadership that this process has acquired.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
@@ -182,11 +184,14 @@ async fn run_command(
     signals: &mut Signals,
 ) -> Result<(ExitStatus, bool), Failure> {
     let mut process = Command::new(&command[0]);
+    // Pass the fencing token or the lease id to the command in its environment.
     let (variable, value) = hold.variable();
     process.args(&command[1..]).env(variable, value.to_string());
-    // This much of the time to live remains before the next holder may start.
+    // The time between SIGTERM and SIGKILL if the hold is lost. At least this much of the time to
+    // live then remains before the next holder may start.
     let grace = (ttl / 5).min(GRACE_MAX);
     let job = Job::start(&mut process, grace, signals).map_err(|error| Failure {
+        // As in a shell: 127 if the command is not found, and 126 if it cannot be executed.
         exit: Exit::Child(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }),
         message: format!("cannot run {}: {error}", command[0]),
     })?;
@@ -196,6 +201,7 @@ async fn run_command(
 /// Why a release failed. It is then unknown whether the lock or lease was held to the end.
 #[derive(Debug, thiserror::Error)]
 enum ReleaseError {
+    /// Too few voters are reachable to decide the release.
     #[error(transparent)]
     MajorityLost(MajorityLost),
     #[error(transparent)]
@@ -203,6 +209,9 @@ enum ReleaseError {
 }
 
 /// Combines the status of the program with whether the hold lasted until it exited.
+///
+/// `noun` names the hold in messages, such as "lock". `held` is `Ok(true)` if the hold lasted, and
+/// only then does the program's exit code count.
 fn outcome(
     noun: &str,
     program: &str,
@@ -211,6 +220,8 @@ fn outcome(
 ) -> Result<Exit, Failure> {
     match held {
         Ok(true) => {
+            // As in a shell, a program that a signal has killed yields 128 plus the signal's
+            // number.
             let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
             Ok(Exit::Child(code as u8))
         }

@@ -20,8 +20,10 @@ pub(crate) struct NodeAt {
 pub(crate) enum AddressError {
     #[error("{text:?} has no `=`; write n1=HOST:PORT")]
     NoSeparator { text: String },
+    /// The part before `=` is not a node id.
     #[error(transparent)]
     Node(#[from] IdError),
+    /// The part after `=` is not a valid `HOST:PORT`.
     #[error(transparent)]
     Address(#[from] SetupError),
     #[error("{text:?} is not a host name; write it without a port, as in db.example")]
@@ -52,6 +54,7 @@ impl TryFrom<String> for NodeAt {
 impl FromStr for NodeAt {
     type Err = AddressError;
 
+    /// Parses a node id and its address, written as `n1=HOST:PORT`.
     fn from_str(text: &str) -> Result<Self, AddressError> {
         let (node, address) =
             text.split_once('=').ok_or_else(|| AddressError::NoSeparator { text: text.into() })?;

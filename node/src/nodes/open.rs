@@ -77,9 +77,10 @@ pub(crate) async fn open(mut config: Config, machine: &Machine) -> Result<Opened
              behind; use --connect, or unset QUORATE_SECRET and cluster.secret_file",
         ));
     }
-    // Rejoining would add a member that is gone as soon as this command exits.
+    // A node with corrupt data may join its cluster again as a new member. A short-lived command
+    // must not, because that member would be gone as soon as the command exits.
     config.node.rejoin_if_damaged = false;
-    // These services belong to `quorate serve`.
+    // Turn off scheduled backups, the etcd API and the HTTP API. Only `quorate serve` runs them.
     for service in [&mut config.backup.url, &mut config.etcd.listen, &mut config.http.listen] {
         service.clear();
     }

@@ -38,13 +38,18 @@ pub(crate) enum Takes {
 }
 
 impl Takes {
+    /// Returns the targets that a built-in command can work on.
     pub(crate) fn of(command: &Command) -> Self {
         use Command::*;
         match command {
+            // The first arms are exceptions, in which an argument changes what the command needs. A
+            // proof is built from a stopped node's files.
             Kv(KvCommand::Get { proof: Some(_), .. }) => Self::Directory,
+            // These forms work only on files or backups that their arguments name.
             Backup(arguments) if arguments.command.is_some() => Self::Neither(&[]),
             Access(AccessCommand::Keygen { .. }) => Self::Neither(&[]),
             Audit(it) if it.path.is_some() && it.genesis.is_some() => Self::Neither(&[]),
+            // Without files, this shows the certificates of the target.
             Certs(CertsCommand::Show { files }) if files.is_empty() => Self::Either,
             Import(_) | Export(_) | Kv(_) | Watch(_) | Txn(_) | Events(_) | Release(_)
             | Backup(_) | Compare | Status(_) | Member(_) | Access(_) | Namespace(_) | Type(_)
@@ -74,21 +79,26 @@ impl Takes {
 /// The flags and environment variables that the user has set to select a target.
 #[derive(Debug, Default)]
 struct Given {
+    /// The target flags on the command line, such as `--connect`.
     flags: Vec<&'static str>,
     /// Whether `--durability memory` is among the flags.
     is_in_memory: bool,
+    /// Whether `QUORATE_CONNECT` is set, and no flag overrides it.
     has_connect_variable: bool,
+    /// Whether `QUORATE_CREDENTIAL` is set, and no flag overrides it.
     has_credential_variable: bool,
     /// The name of an environment variable that is set, and selects a data directory or a node's
     /// configuration.
     directory_variable: Option<&'static str>,
-    /// Whether the cluster is named by an address, and so needs a credential.
+    /// Whether the cluster is named by `HOST:PORT` instead of a client's configuration file. Only
+    /// an address needs a separate credential.
     is_address: bool,
 }
 
 /// Why the options do not select exactly one target that the command supports.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Conflict {
+    /// The command would ignore this flag.
     #[error("this command does not use {0}; omit it")]
     Unused(&'static str),
     #[error(
@@ -96,6 +106,7 @@ enum Conflict {
          --config or --data-dir"
     )]
     OnlyDirectory(&'static str),
+    /// This flag is for a local node, but the target is a cluster.
     #[error("{0} cannot be used with --connect (or QUORATE_CONNECT); omit one of them")]
     WithCluster(&'static str),
     #[error(
@@ -112,6 +123,8 @@ enum Conflict {
         "this command needs the cluster that its rivals use: pass --connect, or set \
          QUORATE_CONNECT. For a node on this machine, pass --data-dir"
     )]
+    /// A command such as `lock` has no target. It has no default, because a lock excludes only the
+    /// clients that use the same cluster or directory.
     Unnamed,
 }
 
@@ -120,11 +133,13 @@ impl Given {
         self.flags.contains(&flag)
     }
 
+    /// Returns the first given flag that is in none of the `allowed` lists.
     fn first_flag_but(&self, allowed: &[&[&str]]) -> Option<&'static str> {
         self.flags.iter().copied().find(|flag| !allowed.iter().any(|it| it.contains(flag)))
     }
 
-    /// Returns whether the target is a cluster.
+    /// Returns whether the target is a cluster. Fails if the given options conflict with each
+    /// other, or with `takes`, the targets that the command supports.
     fn select(&self, takes: Takes) -> Result<bool, Conflict> {
         const OF_CLUSTER: &[&str] = &[CONNECT, CREDENTIAL];
         let is_cluster = match takes {
@@ -146,23 +161,28 @@ impl Given {
                 if let (Some(true), Some(flag)) = (is_cluster, self.first_flag_but(&[OF_CLUSTER])) {
                     return Err(Conflict::WithCluster(flag));
                 }
+                // If the user has named no target, `Either` uses the default directory, and `Named`
+                // fails.
                 let default = (takes == Takes::Either).then_some(false);
                 is_cluster.or(default).ok_or(Conflict::Unnamed)?
             }
         };
+        // A credential applies only to a cluster that is named by its address.
         let uses_credential = is_cluster && self.is_address;
         if self.has(CREDENTIAL) && !uses_credential {
             return Err(Conflict::Credential(CREDENTIAL));
         }
-        // `QUORATE_CREDENTIAL` is unused here. That is an error, unless `--connect` has explicitly
-        // named a client's configuration file.
+        // If both variables are set and `QUORATE_CONNECT` names a client's configuration file, the
+        // credential would be ignored, which is an error. With `--connect FILE`, the user has
+        // overridden the environment on purpose.
         if self.has_credential_variable && is_cluster && !uses_credential && !self.has(CONNECT) {
             return Err(Conflict::Credential("QUORATE_CREDENTIAL"));
         }
         Ok(is_cluster)
     }
 
-    /// Returns whether the options name a cluster or a local node, or `None` if they name neither.
+    /// Returns `Some(true)` if the options name a cluster, `Some(false)` if they name a local node,
+    /// and `None` if they name neither. Environment variables count only if no flag names a target.
     fn names_cluster(&self) -> Result<Option<bool>, Conflict> {
         if self.has(CONNECT) || self.has(CONFIG) || self.has(DATA_DIR) || self.is_in_memory {
             return Ok(Some(self.has(CONNECT)));
@@ -177,12 +197,16 @@ impl Given {
 
 /// Selects the target of a command. In the result, `connect` is set only if the target is a
 /// cluster.
+///
+/// `global` has the parsed options that all commands share, and `matches` shows whether each came
+/// from a flag or a variable. `takes` says which targets the command supports.
 pub(crate) fn select(
     mut global: Global,
     matches: &ArgMatches,
     takes: Takes,
 ) -> Result<Global, Failure> {
     let is_from = |source, id| matches.value_source(id) == Some(source);
+    // Each option's id in clap, and its flag.
     let flags = [
         ("connect", CONNECT),
         ("credential", CREDENTIAL),
@@ -214,7 +238,8 @@ mod tests {
     use super::Conflict::*;
     use super::*;
 
-    /// Reads flags, the names of variables, and the words `memory` and `address`.
+    /// Builds a `Given` from a list of words: flags, `CONNECT`, `CREDENTIAL` or `CONFIG` for a set
+    /// variable, `memory` for an in-memory node, and `address` for a cluster named by its address.
     fn given(words: &'static str) -> Given {
         let has = |word| words.split(' ').any(|it| it == word);
         Given {

@@ -103,7 +103,8 @@ impl TargetSpec {
         })
     }
 
-    /// Like `open_existing`, with any state machine.
+    /// Opens an existing data directory or connects to the cluster, like `open_existing`. It works
+    /// with any state machine, not only the built-in store.
     pub(crate) async fn open_any_existing(mut self) -> Result<Target, Failure> {
         if let Self::Local(config, machine) = &mut self {
             *machine = machine.for_directory(config);
@@ -111,6 +112,8 @@ impl TargetSpec {
         self.open_present().await
     }
 
+    /// Opens the local node, or connects to the cluster. A missing data directory is an error, and
+    /// is not created.
     async fn open_present(self) -> Result<Target, Failure> {
         match self {
             Self::Local(config, machine) => {
@@ -185,6 +188,8 @@ impl Target {
         }
     }
 
+    /// Returns the low-level API of the node or the cluster, which proposes raw frames (writes) to
+    /// any state machine.
     pub(crate) fn backend(&self) -> Arc<dyn Backend> {
         match self {
             Self::Node(node) => Arc::clone(node.any().backend()),

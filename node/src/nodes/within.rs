@@ -30,7 +30,7 @@ const SECOND_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct MajorityLost {
     /// The voters that do not answer.
     missing: Vec<NodeId>,
-    /// The [`status_hint`] at that time.
+    /// Advice for the user, from [`status_hint`] at the time of the failure.
     hint: String,
 }
 

@@ -48,6 +48,8 @@ pub(crate) async fn run(
     target.close(result).await
 }
 
+/// Runs an `access` subcommand that shows or changes the policy, and prints the result. Each
+/// consensus group has its own copy of the policy. `within` limits how long each request waits.
 async fn execute(
     kv: &Kv,
     command: &PolicyCommand,
@@ -55,6 +57,8 @@ async fn execute(
     output: Output,
 ) -> Result<Exit, Failure> {
     let access = Access::new(kv.clone());
+    // Applies `edit` to the policy. `force` is the subcommand's `--force`, or `false` if it has
+    // none.
     let change = async |force: bool, edit: &dyn Fn(&mut Policy) -> Result<(), PolicyError>| {
         let access = if force { access.clone().forced() } else { access.clone() };
         access.change(edit, within).await
@@ -72,6 +76,7 @@ async fn execute(
         }
         PolicyCommand::Check { principal, shard } => {
             let policies = access.policies(within).await.map_err(|error| failure(kv, error))?;
+            // Use the policy of the group that holds the namespace.
             let group = kv.session().backend().group(shard).number() as usize;
             let policy = policies.get(group).unwrap_or_else(|| &policies[0]);
             let defaults = defaults(policy).await.map_err(|error| failure(kv, error))?;

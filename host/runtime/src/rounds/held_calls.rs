@@ -1,7 +1,8 @@
-//! Holds proposals that cannot be admitted yet, and admits each call as a whole or not at all.
+//! Holds proposals that cannot be admitted yet, and admits each call as a whole or not at all. A
+//! *call* is one request to propose frames (writes). It has one *part* for each consensus group.
 //!
-//! 1. A state machine cannot check frames while it runs a job. A call may span several busy groups
-//!    that are never all between jobs at once. Each group therefore checks its part when it can.
+//! 1. A state machine cannot check frames during a *job*: its work on another thread. A call may
+//!    span groups that are never all between jobs at once, so each checks its part when it can.
 //! 2. A call that hits a full disk waits if the next checkpoints will free space. That slows down
 //!    callers that write faster than the node can store checkpoints.
 
@@ -22,28 +23,38 @@ const REFUSAL_MARGIN: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(crate) struct HeldCalls {
     calls: Vec<Call>,
+    /// The number of frames in `calls`.
     frames: usize,
+    /// Once this many frames wait, a further call that would have to wait is refused as overloaded.
     frames_max: usize,
 }
 
 /// The parts of the node that admit and propose the frames.
 pub(crate) struct Groups<'a> {
+    /// The consensus groups, by index.
     pub(crate) slots: &'a mut [GroupSlot],
+    /// Records which groups the event loop must run next.
     pub(crate) schedule: &'a mut Schedule,
+    /// The node's published status, which has the state of the disk and the metrics.
     pub(crate) shared: &'a Shared,
 }
 
+/// One request to propose frames, which may span several groups.
 #[derive(Debug)]
 struct Call {
     parts: Vec<Part>,
+    /// When the call times out, on the node's clock.
     deadline: Duration,
     /// Whether a group has found no space for its part.
     lacks_space: bool,
 }
 
+/// The frames of a call that go to one group.
 #[derive(Debug)]
 struct Part {
+    /// The index of the group.
     group: usize,
+    /// The frames, and the channel for their decisions.
     proposed: Proposed,
     /// Whether the state machine has checked the frames.
     is_checked: bool,
@@ -54,16 +65,21 @@ impl Call {
         self.parts.iter().map(|part| part.proposed.frames().len()).sum()
     }
 
-    /// Returns when the call stops waiting.
+    /// Returns when the call stops waiting. A call that lacks disk space stops a little before its
+    /// deadline, so that the client gets the refusal before it times out.
     const fn waits_until(&self) -> Duration {
         if self.lacks_space { self.deadline.saturating_sub(REFUSAL_MARGIN) } else { self.deadline }
     }
 
     /// Returns `true` if all groups admit their parts, or `false` if a group is in a job and has
     /// not checked its part yet.
+    ///
+    /// Fails as soon as one group refuses its part.
     fn check(&mut self, slots: &[GroupSlot]) -> Result<bool, ProposeError> {
         for Part { group, proposed, is_checked } in &mut self.parts {
             let core = &slots[*group].core;
+            // During a job, this checks only the group's own limits. The state machine has seen the
+            // frames only if no job runs.
             core.admits(proposed.frames())?;
             *is_checked |= !core.is_in_job();
         }
@@ -80,12 +96,14 @@ impl HeldCalls {
         self.calls.is_empty()
     }
 
+    /// Returns the earliest time at which a call stops waiting, so that the event loop can set a
+    /// timer.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         self.calls.iter().map(Call::waits_until).min()
     }
 
-    /// Proposes, refuses or holds a new call. `parts` has the frames for each group that it
-    /// touches.
+    /// Proposes, refuses or holds a new call. `parts` has the index and the frames of each group
+    /// that the call touches.
     pub(crate) fn add(
         &mut self,
         now: Duration,
@@ -100,10 +118,11 @@ impl HeldCalls {
         self.advance_one(now, call, is_space_coming, &mut groups);
     }
 
-    /// Retries the waiting calls. Call this between the end of a job and the group's turn, while
-    /// the state machine is available.
+    /// Retries the waiting calls. Call this after a group's job has ended and before the group runs
+    /// again, because it may then start the next job, which takes the state machine away.
     pub(crate) fn advance(&mut self, now: Duration, mut groups: Groups<'_>) {
         let is_space_coming = groups.shared.status_cache().awaits_space();
+        // `advance_one` counts each call again that keeps waiting.
         self.frames = 0;
         for call in std::mem::take(&mut self.calls) {
             self.advance_one(now, call, is_space_coming, &mut groups);
@@ -111,6 +130,9 @@ impl HeldCalls {
     }
 
     /// Proposes the frames, answers the call, or lets it wait.
+    ///
+    /// `is_space_coming` means that the disk is full, but the shortage is expected to end by
+    /// itself.
     fn advance_one(
         &mut self,
         now: Duration,
@@ -118,12 +140,15 @@ impl HeldCalls {
         is_space_coming: bool,
         groups: &mut Groups<'_>,
     ) {
+        // `Ok(true)`: all groups admit the call. `Ok(false)`: a busy group has yet to check its
+        // part. A call that waits for space is not checked again while the shortage lasts.
         let mut admitted = match call.lacks_space && is_space_coming {
             true => Err(ProposeError::StorageFull),
             false => call.check(groups.slots),
         };
         call.lacks_space = admitted == Err(ProposeError::StorageFull);
-        let may_pass_later = admitted == Ok(false) || call.lacks_space && is_space_coming;
+        let may_pass_later = admitted == Ok(false) || (call.lacks_space && is_space_coming);
+        // Hold the call, unless its caller has stopped waiting or too many frames wait already.
         if may_pass_later && now < call.waits_until() {
             if call.parts.iter().all(|part| part.proposed.is_abandoned()) {
                 return;
@@ -141,6 +166,7 @@ impl HeldCalls {
         for Part { group, proposed, .. } in call.parts {
             match &admitted {
                 Err(error) => proposed.answer(Err(error.clone())),
+                // The deadline has passed before all groups could check their parts.
                 Ok(false) => proposed.answer(Ok(Decision::Timeout)),
                 Ok(true) => {
                     groups.schedule.wake(group);

@@ -1,4 +1,5 @@
-//! Measures the rounds of a node.
+//! Measures the rounds of a node. A *round* is one pass of the event loop, and a *turn* is the work
+//! of one group in it.
 //!
 //! The results go into the status cache, which each turn locks anyway. A turn reads the clock once,
 //! and only if it has applied frames or answered a call.
@@ -45,13 +46,15 @@ impl Meter {
         self.jobs.insert(group, now);
     }
 
-    /// Records a proposal whose call started at `began`.
+    /// Records a proposal whose call started at `began`. Only the first proposal of a round is
+    /// kept.
     #[inline]
     pub(crate) fn proposal(&mut self, began: Duration) {
         self.first_proposal.get_or_insert(began);
     }
 
-    /// Observes a command of the round that began at `now`.
+    /// Updates the checkpoint and snapshot metrics if `command` reports the end of such work. `now`
+    /// is when the current round began.
     #[inline]
     pub(crate) fn command(&mut self, now: Duration, group: usize, command: &ForGroup) {
         if let ForGroup::Checkpointed(..)

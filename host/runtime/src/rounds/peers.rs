@@ -1,4 +1,6 @@
 //! The step of a round that concerns the other nodes: their liveness and their addresses.
+//!
+//! A *round* is one pass of the node's event loop.
 
 use std::time::Duration;
 
@@ -23,27 +25,34 @@ impl Rounds {
         }
     }
 
-    /// Sends held packets and liveness packets, and reports congested and silent peers.
+    /// Sends delayed packets and heartbeats, and tells the groups about congested and silent peers.
     pub(super) fn check_peers(&mut self, now: Duration) {
         let Some(network) = &mut self.network else { return };
+        // Retry the packets that the transport could not take earlier.
         if network.retry_at().is_some_and(|at| at <= now) {
             for Congestion { group, peer, is_congested } in network.retry(now) {
                 self.groups[group].core.set_congested(peer, is_congested);
                 self.schedule.wake(group);
             }
         }
+        // Send the heartbeats, which also carry this node's stopped groups and disk problems.
+        // `tick` returns the peers that now count as dead.
         if network.wake_at() <= now {
             let stopped = self.shared.status_cache().stopped_groups();
             let reports = self.fitness.troubles().filter_map(DiskCondition::encode);
             for gone in network.tick(now, stopped, reports) {
                 self.report_peer(gone, Report::Alive(false));
             }
+            // If leaders are kept together, transfer groups to the leader of the first group.
             self.gather_leaders(now);
         }
+        // An overdue peer has been silent for longer than usual, but does not count as dead yet.
         while let Some(node) = self.network.as_mut().and_then(|network| network.take_overdue(now)) {
             tracing::info!(node = %self.node, peer = %node, "the peer is silent for longer than usual");
             self.report_peer(node, Report::Overdue);
         }
+        // Idle groups get these reports a few at a time, so that their elections do not all start
+        // at once. Deliver the reports that are due.
         for (group, node, report) in self.peer_reports.take(now) {
             self.pass_report(group, node, report);
         }

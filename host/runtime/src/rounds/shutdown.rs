@@ -1,4 +1,4 @@
-//! The end of a node, after its last round.
+//! Shuts a node down after its last round, the last pass of its event loop.
 
 use quorate_host_core::catch_panic;
 
@@ -25,19 +25,25 @@ impl Rounds {
         }
     }
 
+    /// Drops the groups, joins the worker threads and closes the files. Then publishes the outcome
+    /// to the callers that wait for the shutdown.
     fn release(self) {
         let Self { groups, shared, files, checkpoints, fetches, appliers, watchdog, ended, .. } =
             self;
         let fault = groups.iter().find_map(|slot| slot.core.faulted());
         let ended = ended.expect("the last round records why the node ends");
+        // The outcome is the first failure: of the event loop, of a group, of closing the files, or
+        // a panic.
         let mut outcome = ended.and_then(|()| {
             fault.map_or(Ok(()), |cause| {
                 Err(ShutdownError::GroupFaulted { cause: cause.to_owned() })
             })
         });
         // Shutdown must finish even if a state machine panics in `drop`.
+        // `joined` stays true as long as nothing has panicked.
         let mut joined = catch_panic(|| drop(groups)).is_ok();
-        // The report of a job holds its machine.
+        // Answer the queued commands. This can panic too: the report of a finished job owns the
+        // state machine that ran the job, and drops it here.
         for command in shared.inbox.close() {
             joined &= catch_panic(|| command.reply_closed()).is_ok();
         }

@@ -1,4 +1,5 @@
-//! The messages that a round handles.
+//! The messages that a round handles. A *round* is one pass of the node's event loop, and a *frame*
+//! is one proposed write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,19 +32,23 @@ use crate::threads::work_error::WorkError;
 pub(crate) enum Command {
     /// A command for the group with this index.
     Group(usize, ForGroup),
-    /// Frames for several groups. Either all of them are admitted or none.
+    /// Frames for several groups, by group index, and their deadline. Either all of them are
+    /// admitted or none.
     ProposeSpread(Vec<(usize, Proposed)>, Duration),
-    /// Frames that are admitted separately, each with the index of its group.
+    /// Frames that are admitted separately, each with the index of its group, and their deadline.
     ProposeEach(Vec<(usize, Proposed)>, Duration),
     /// A proposal that must wait until its namespace has moved to another group.
     Park(ParkedCall),
-    /// A packet from a peer, and the permit that counts it against the channel's queue limit.
+    /// A packet from a peer for the group with this index. The permit counts the packet against the
+    /// channel's queue limit.
     Packet(NodeId, usize, Packet, OwnedSemaphorePermit),
     /// Requests where all groups stand at one instant, for a backup.
     Cut(Option<Arc<dyn Router>>, oneshot::Sender<CutAnswer>),
     /// The transport's hint that a peer has died.
     PeerGone(NodeId),
+    /// A peer has reported a problem, such as a full or slow disk.
     PeerTrouble(NodeId, DiskCondition),
+    /// Writing the log has failed.
     LogFailed(quorate_storage::LogError),
     /// Flushes the log, and trims each of these groups past its unreadable entry.
     MaintainLog(BTreeMap<GroupId, Index>),
@@ -51,8 +56,10 @@ pub(crate) enum Command {
     FetchDamaged(usize, Fetch),
     /// The free space on the disk has changed.
     Measured(Sample),
-    /// The runtime's time has reached the thread's next deadline.
+    /// Only causes a round, for example when the async runtime's clock, which a test may pause, has
+    /// reached the event loop's next deadline.
     Tick,
+    /// Begins the shutdown of the node.
     Close,
 }
 
@@ -120,7 +127,9 @@ pub(crate) enum ForGroup {
 /// The frames of one call for one group, and where their decisions go.
 #[derive(Debug)]
 pub(crate) enum Proposed {
+    /// A single frame, and the channel for its decision.
     One(HashedFrame, FrameCaller),
+    /// Several frames, and one channel for the list of their decisions.
     Many(Vec<HashedFrame>, Timed<ProposeManyAnswer>),
 }
 
@@ -132,6 +141,7 @@ impl Proposed {
         }
     }
 
+    /// Returns when the call began, on the node's clock.
     pub(crate) const fn began(&self) -> Duration {
         match self {
             Self::One(_, responder) => responder.began,

@@ -136,12 +136,16 @@ impl SteppedLog {
 
 /// The checkpoint worker of a node in lockstep, and the jobs that wait for a slow disk.
 struct SlowCheckpoints {
+    /// Does the actual work, at once and on the calling thread.
     worker: Worker<CheckpointWork>,
+    /// The jobs whose simulated time has not passed yet, or that wait behind such a job.
     jobs: VecDeque<CheckpointWork>,
     disk: Arc<dyn Disk>,
 }
 
 /// Makes the checkpoints of `worker` take the time that `disk` simulates for them.
+///
+/// Returns a worker that queues each job, and passes it to `worker` once that time has passed.
 pub(crate) fn delay_checkpoints(
     worker: Worker<CheckpointWork>,
     disk: Arc<dyn Disk>,
@@ -160,6 +164,8 @@ pub(crate) fn delay_checkpoints(
             retry_at = Some(now + DISK_FULL_RETRY);
         }
         let mut slow = lock(&shared);
+        // With an empty queue, a job that takes no time runs at once. Any other job needs a new
+        // task to work through the queue, because that task ends whenever the queue is empty.
         if slow.jobs.is_empty() {
             if slow.time_of(&job).is_zero() {
                 return slow.worker.submit(job);
@@ -171,6 +177,7 @@ pub(crate) fn delay_checkpoints(
 }
 
 impl SlowCheckpoints {
+    /// Returns the simulated duration of `job`. Only jobs that write a checkpoint take time.
     fn time_of(&self, job: &CheckpointWork) -> Duration {
         let writes = matches!(job, CheckpointWork::Store(..) | CheckpointWork::Install(..));
         self.disk.simulated_checkpoint_time().filter(|_| writes).unwrap_or_default()
@@ -178,6 +185,8 @@ impl SlowCheckpoints {
 
     /// Runs the jobs in order, until none is left or the node has closed.
     async fn work(shared: Weak<Mutex<Self>>) {
+        // When the first job in the queue began. Poll, because a test may change the duration
+        // meanwhile.
         let mut began = Instant::now();
         loop {
             sleep(CHECKPOINT_POLL).await;

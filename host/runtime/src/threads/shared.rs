@@ -1,4 +1,4 @@
-//! State that rounds publish to other threads.
+//! State that the node's event loop publishes to other threads. A *round* is one pass of that loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -174,12 +174,13 @@ impl StatusCache {
         group < self.groups.len() && !has_failed && !self.waiting.contains(&group)
     }
 
-    /// Returns whether the node takes no ordinary writes.
+    /// Returns whether a lack of disk space makes the node delay or refuse ordinary writes.
     pub(crate) fn is_full(&self) -> bool {
         self.writes != Shortage::None
     }
 
-    /// Returns whether writes should wait for space.
+    /// Returns whether writes should wait for disk space instead of being refused. They wait if the
+    /// shortage is expected to end by itself (`Passing`), and the node is not closing.
     pub(crate) fn awaits_space(&self) -> bool {
         self.writes == Shortage::Passing && !self.closing
     }
@@ -187,19 +188,24 @@ impl StatusCache {
     /// Returns the peers that are known to lack many decided batches of a group.
     pub(crate) fn lagging(&self) -> BTreeSet<NodeId> {
         let peers = self.groups.iter().flat_map(|group| {
+            // `matched` is the last index that the peer is known to have.
             let lags = |matched: u64| group.committed.saturating_sub(matched) > LAG_MAX;
             group.peers.iter().filter(move |peer| peer.matched.is_some_and(lags))
         });
         peers.map(|peer| peer.node).collect()
     }
 
+    /// Returns the indexes of the groups that have stopped after a failure.
     pub(crate) fn stopped_groups(&self) -> Vec<usize> {
         self.stopped.keys().copied().collect()
     }
 
+    /// Publishes the latest verdict on the disk: the shortage of space, and the messages for a slow
+    /// or stalled disk. A log write that takes longer than `stall_timeout` counts as slow.
     pub(crate) fn set_verdict(&mut self, verdict: &Verdict, stall_timeout: Duration) {
         (self.writes, self.is_out_of_space) = (verdict.writes, verdict.is_out_of_space);
         self.metrics.full_voter = verdict.full_voter;
+        // The end of the message, which compares this node with the other voters, if there are any.
         let others = match verdict.log {
             _ if self.first_group().members.len() <= 1 => "",
             LogSpeed::Outpaced => ", and a quorum of other voters is much faster",
@@ -207,6 +213,8 @@ impl StatusCache {
         };
         self.metrics.slow_disk = (verdict.log != LogSpeed::Usual)
             .then(|| format!("writing the log takes longer than {stall_timeout:?}{others}"));
+        // `stall` tells clients to use another node. A log that is only `Slow` does not count,
+        // because no quorum of other voters is much faster.
         let stall = self.metrics.slow_disk.as_ref().filter(|_| verdict.log != LogSpeed::Slow);
         let install = verdict.install_hangs.then_some("the install of a snapshot does not end");
         let stall = stall.map(String::as_str).or(install);

@@ -1,4 +1,4 @@
-//! How tasks wait for the answers of a round.
+//! How tasks wait for the answers of a round, one pass of the node's event loop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ impl<T> Timed<T> {
     }
 }
 
-/// Where the answer to one frame goes.
+/// Where the answer to one frame, a proposed write, goes.
 #[derive(Debug)]
 pub(crate) struct FrameCaller {
     pub(crate) to: FrameChannel,
@@ -46,8 +46,10 @@ pub(crate) struct FrameCaller {
     pub(crate) began: Duration,
 }
 
+/// The channel that carries the answer to one frame back to its caller.
 #[derive(Debug)]
 pub(crate) enum FrameChannel {
+    /// A channel for this frame alone.
     Own(oneshot::Sender<ProposeAnswer>),
     /// The channel shared by a list of independent frames, and this frame's index in the list.
     Shared(ListSender, usize),

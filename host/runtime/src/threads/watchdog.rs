@@ -1,6 +1,6 @@
-//! Ends the calls that are overdue while a round blocks.
+//! Ends the calls that are overdue while a round, one pass of the node's event loop, blocks.
 //!
-//! The cores time calls out, but only in a round, and a state machine may block one for any time.
+//! The groups time calls out, but only in a round, and a state machine may block one for any time.
 //! One thread therefore checks the deadlines of all waiting calls. A call needs no timer or
 //! allocation, and no runtime. The thread sleeps while no call waits.
 
@@ -26,11 +26,13 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// The calls that wait for the rounds of a node.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
+    /// The event loop's queue, which shows whether a round is blocked.
     inbox: Arc<Inbox<Command>>,
     clock: Arc<dyn Clock>,
     state: Mutex<WatchdogState>,
-    /// The number of pending writes of the results file. The answers that wait for them have left
-    /// the rounds, so only the watchdog can time their calls out.
+    /// The number of pending writes of the file in which a node without peers records the results
+    /// of commands. The event loop no longer tracks the calls whose answers wait for these writes,
+    /// so only the watchdog can time them out.
     pub(crate) held: Arc<AtomicUsize>,
 }
 

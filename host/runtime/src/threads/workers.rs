@@ -222,6 +222,11 @@ impl Checkpoints {
         self.stores.first()?.free_bytes()
     }
 
+    /// Runs one job of the checkpoint thread, and reports its outcome to the event loop.
+    ///
+    /// A checkpoint writes only the changes since the previous one. `waiting` holds the checkpoints
+    /// that wait for disk space. `carried` holds the changes of checkpoints that were not stored,
+    /// which the next checkpoint must include. A *seal* is a hash of a whole checkpoint.
     fn take(&mut self, job: CheckpointWork) {
         match job {
             // The log still has all that this checkpoint would hold, and no engine awaits a seal.
@@ -257,7 +262,8 @@ impl Checkpoints {
                     let pin = self.stores[group].pin()?.filter(|pin| pin.meta().index == index);
                     pin.map(|pin| pin.seal()).transpose()
                 });
-                // The peers get their snapshots from other nodes.
+                // A corrupt checkpoint gets no seal and no error. The peers get their snapshots
+                // from other nodes.
                 let sealed = if self.stores[group].damage().is_some() { Ok(None) } else { sealed };
                 self.report(group, ForGroup::Sealed(index, sealed));
             }
@@ -276,6 +282,7 @@ impl Checkpoints {
                     self.store(group, write);
                 }
             }
+            // The group goes back to its newest stored checkpoint, so later changes are obsolete.
             CheckpointWork::Rewind(group) => {
                 self.carried.remove(&group);
                 let pin = contained(|| self.stores[group].pin());
@@ -372,6 +379,9 @@ pub(crate) type FetchJob = (usize, Fetch);
 
 /// Starts the thread that reads the log, for subscribers and for engines with lagging peers. It
 /// also reads the frames that the checkpoints in `stores` keep for subscribers.
+///
+/// An *engine* is the consensus protocol of one group. Each result goes to the event loop through
+/// `inbox`. A node in lockstep, the mode for repeatable tests, reads at once without a thread.
 pub(crate) fn fetches(
     reader: LogReader,
     stores: Vec<Weak<CheckpointStore>>,
@@ -379,6 +389,8 @@ pub(crate) fn fetches(
 ) -> std::io::Result<Worker<FetchJob>> {
     let is_lockstep = inbox.is_lockstep();
     let work = move |(group_index, fetch): FetchJob| {
+        // These frames are trimmed from the log, so read them from the checkpoint. `slot` numbers
+        // the last frame of the first batch that the subscriber already has.
         if let FetchFor::Kept(_, slot) = fetch.reader {
             // Only a closing node has dropped its stores.
             let Some(store) = stores[group_index].upgrade() else { return };
@@ -388,6 +400,7 @@ pub(crate) fn fetches(
         }
         let group = GroupId::new(u32::try_from(group_index).expect("a group index fits in u32"));
         let first = fetch.range.start;
+        // `None` stands for a corrupt entry, which the event loop gets as a separate report.
         let read = || match reader.read(group, fetch.range.clone(), fetch.bytes_max) {
             Ok(entries) => Ok(Some(Fetched::Entries(entries))),
             Err(LogError::Trimmed { first }) => Ok(Some(Fetched::Trimmed(first))),
@@ -397,6 +410,7 @@ pub(crate) fn fetches(
         let Some(fetched) = contained(read).transpose() else {
             return inbox.report_to_thread(Command::FetchDamaged(group_index, fetch));
         };
+        // The range is not trimmed, so its first entry must exist.
         let fetched = fetched.and_then(|fetched| match fetched {
             Fetched::Entries(entries) if entries.is_empty() => {
                 Err(Box::new(WorkError::EntryMissing(first)))

@@ -1,4 +1,7 @@
 //! A redb database that closes without touching its file.
+//!
+//! redb commits once more when it closes. A *fence* prevents that: dropping the fence revokes
+//! redb's access to the file.
 
 use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,6 +32,7 @@ impl Database {
 
     /// Closes the file and lets redb's last commit run, which truncates the free pages at the end.
     pub(super) fn trim_and_close(mut self) {
+        // Keep the fence alive until redb has closed, so that redb can still write to the file.
         let _fence = self.fence.take();
         drop(self);
     }

@@ -1,4 +1,7 @@
-//! Measures the file of a store.
+//! Measures the file of a checkpoint store, which holds key-value *pairs*.
+//!
+//! The *reserve* is free disk space that writes must leave, so that a snapshot can still be
+//! received.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -80,21 +83,25 @@ impl CheckpointStore {
 
     /// Fails with a disk-full error if writing `changes` would use up a required reserve.
     pub(super) fn check_reserve(&self, changes: &SortedChanges<'_>) -> Result<(), CheckpointError> {
+        // There is nothing to check if no reserve is required, or the free space is unknown.
         let Some(free) = self.needs_reserve.load(Relaxed).then(|| self.free_bytes()).flatten()
         else {
             return Ok(());
         };
         // Computing the exact growth reads each changed pair, so try a cheap upper bound first.
         let pairs = changes.iter().flat_map(|(_, changes)| changes);
-        let most = pairs.map(|(key, value)| key.len() + value.as_ref().map_or(0, |it| it.len()));
-        let most = most.sum::<usize>() as u64;
-        if self.space().reserve_bytes(most) <= free {
+        let sizes = pairs.map(|(key, value)| key.len() + value.as_ref().map_or(0, |it| it.len()));
+        let growth_max = sizes.sum::<usize>() as u64;
+        if self.space().reserve_bytes(growth_max) <= free {
             return Ok(());
         }
-        // If there is no file to measure against yet, the upper bound remains the estimate.
-        self.measured.lock().unwritten_bytes = most;
+        // `measure_unwritten` stores the exact growth in `unwritten_bytes`. If there is no file to
+        // measure against yet, the upper bound remains the estimate.
+        self.measured.lock().unwritten_bytes = growth_max;
         self.measure_unwritten(changes);
         let growth = self.measured.lock().unwritten_bytes;
+        // A write that deletes pairs of the state machine and grows nothing may use the reserve.
+        // Otherwise a user could never free space.
         let [(_, machine), _] = changes;
         let frees = growth == 0 && machine.iter().any(|(_, value)| value.is_none());
         if !frees && self.space().reserve_bytes(growth) > free {
@@ -104,6 +111,8 @@ impl CheckpointStore {
         Ok(())
     }
 
+    /// Adds `bytes` to the running total of how much the pairs have grown. It is negative if they
+    /// shrank.
     pub(super) fn record_growth(&self, bytes: i64) {
         self.measured.lock().grown_bytes += bytes;
     }

@@ -1,4 +1,7 @@
 //! Reading a checkpoint while newer ones are written.
+//!
+//! A *pin* is a view of a checkpoint that stays unchanged meanwhile. A checkpoint holds key-value
+//! *pairs* in two tables.
 
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
@@ -21,7 +24,9 @@ use crate::{Index, Seal};
 /// One of the two tables of pairs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
+    /// The pairs of the state machine.
     Machine,
+    /// The pairs of the framework itself, such as client sessions.
     Host,
 }
 

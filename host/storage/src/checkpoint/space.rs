@@ -1,4 +1,7 @@
 //! The disk space that a checkpoint takes, and the estimate of what the next one needs.
+//!
+//! A checkpoint is a copy-on-write B-tree of key-value *pairs*. Its file holds the pages of that
+//! *tree*, and free pages. *Growth* is the number of bytes by which a write enlarges the pairs.
 
 /// What a commit writes besides the pairs: the metadata, and redb's lists of pages.
 const COMMIT_BYTES: u64 = 60 << 10;
@@ -42,6 +45,7 @@ impl CheckpointSpace {
     /// still be free, so that a snapshot of a much smaller state fits.
     pub(super) fn reserve_bytes(&self, growth: u64) -> u64 {
         let tree = self.next_tree_bytes(growth);
+        // The old and the new tree coexist until the commit. The file grows by what does not fit.
         match self.tree_bytes.saturating_add(tree).saturating_sub(self.file_bytes) {
             // The write fits into the free pages of the file.
             0 => 0,
@@ -49,11 +53,15 @@ impl CheckpointSpace {
         }
     }
 
+    /// Estimates, on the high side, the size of the tree after its pairs have grown by `growth`
+    /// bytes.
     fn next_tree_bytes(&self, growth: u64) -> u64 {
         if self.tree_bytes == 0 && growth == 0 {
             return 0;
         }
-        // New pairs may fill only half of their pages. A few of them can also split many full ones.
+        // New pairs may fill only half of their pages, so they count twice. A few scattered pairs
+        // can also split many full pages. Allow eight times their size for that, up to half the
+        // tree.
         let splits = growth.saturating_mul(8).min(self.tree_bytes / 2);
         growth.saturating_mul(2).max(splits).saturating_add(self.tree_bytes + COMMIT_BYTES)
     }

@@ -259,7 +259,8 @@ impl SimDisk {
         self.sim.lock().flush_time = Some(time);
     }
 
-    /// Like [`set_flush_time`](Self::set_flush_time), for each checkpoint. `None` takes no time.
+    /// Sets how long writing each checkpoint takes for a node on a paused clock. With `None`, it
+    /// takes no time.
     pub fn set_checkpoint_time(&self, time: Option<Duration>) {
         self.sim.lock().checkpoint_time = time;
     }

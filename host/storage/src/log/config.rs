@@ -1,4 +1,7 @@
 //! Log configuration.
+//!
+//! The log is a series of files called *segments*. A *spare* is a preallocated segment, and a
+//! *block* is the data of one commit.
 
 use std::time::Duration;
 
@@ -70,6 +73,7 @@ impl LogConfig {
     /// Validates the settings.
     pub(super) fn check(&self) -> Result<(), LogConfigError> {
         let bytes = self.segment_bytes;
+        // Blocks are aligned to disk sectors of 512 bytes, so a segment must be too.
         if !(MIN_SEGMENT_BYTES..=SEGMENT_BYTES_MAX).contains(&bytes) || !bytes.is_multiple_of(512) {
             return Err(LogConfigError::SegmentBytes {
                 bytes,

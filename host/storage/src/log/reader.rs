@@ -1,4 +1,7 @@
 //! Reading entries while the log is written.
+//!
+//! A *segment* is one file of the log. A *run* is about 4 KiB of records in a segment, behind a
+//! header with their length and checksum. It is the unit of reading.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -179,12 +182,16 @@ impl LogReader {
         }
     }
 
+    /// Reads the run that contains the record at `loc` from its segment `file`, and verifies its
+    /// checksum. Returns the run's records without the header. `group` is only for error messages.
     fn run_on_disk(
         &self,
         file: &dyn DiskFile,
         group: GroupId,
         loc: Loc,
     ) -> Result<Bytes, LogError> {
+        // The checksum is seeded with the directory's id and the segment's number, so that old data
+        // in a reused file does not pass it.
         let seed = seed(&self.shared.store, u64::from(loc.segment));
         let failed = || LogError::io(format!("read segment {}", loc.segment));
         let size = file.len().map_err(failed())?;

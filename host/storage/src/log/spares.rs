@@ -73,6 +73,8 @@ enum Shortage {
 }
 
 impl List {
+    /// Returns how many spare segments to keep ready: the configured number, or one less if the
+    /// disk is nearly full.
     fn wanted(&self) -> usize {
         self.configured.saturating_sub(self.limit.forgoes_a_spare.into())
     }
@@ -81,9 +83,12 @@ impl List {
         self.ready.len() < self.wanted()
     }
 
+    /// Adds a spare segment that is ready for use.
     fn add(&mut self, spare: Spare) {
         self.ready.push(spare);
+        // Any permission to exceed the limit of files by one spare is now used up.
         self.is_lent = false;
+        // A shortage ends only when all wanted spares are ready.
         self.is_short &= self.wants_more();
     }
 

@@ -1,4 +1,6 @@
 //! How much of the disk a log takes, and how much it may take.
+//!
+//! A *segment* is one file of the log, and a *spare* is a preallocated segment.
 
 use crate::Index;
 
@@ -24,6 +26,7 @@ pub struct LogLimit {
 }
 
 impl Default for LogLimit {
+    /// Allows any number of files, and keeps only the configured number of spares.
     fn default() -> Self {
         Self {
             files_max: u64::MAX,

@@ -26,6 +26,7 @@ pub(super) struct Dialect {
     pub(super) has_quoting: bool,
 }
 
+/// One row of a table, and how it uses quotes. The quotes help to tell CSV from plain TSV.
 #[derive(Debug, Default)]
 pub(super) struct Row {
     /// The line on which the row begins.
@@ -51,6 +52,7 @@ pub(super) struct Rows<R> {
 }
 
 impl<R: BufRead> Rows<R> {
+    /// Reads rows from the UTF-8 `text`. `dialect` gives the delimiter and the rules for quotes.
     pub(super) fn new(text: R, dialect: Dialect) -> Self {
         let Dialect { delimiter, has_quoting, .. } = dialect;
         let reader = ReaderBuilder::new().delimiter(delimiter).quoting(has_quoting).build().into();
@@ -71,12 +73,16 @@ impl<R: BufRead> Rows<R> {
                 return Ok(None);
             }
             let mut row = Row { line: self.cursor.location().line, ..Row::default() };
+            // Bound the row's size, so that an unclosed quote cannot pull the whole file into
+            // memory.
             let limit = self.cursor.bytes() + LINE_BYTES_MAX as u64;
+            // `read_field` returns `true` after the row's last field.
             while !self.read_field(&mut row, limit)? {
                 if row.fields.len() == FIELDS_MAX {
                     let reason = format!("the row has more than {FIELDS_MAX} fields");
                     return Err(Location::of_line(row.line).problem(reason).into());
                 }
+                // In a padded table such as `id, name`, the spaces belong to the delimiter.
                 self.cursor.skip_while(|byte| self.dialect.is_padded && byte == b' ')?;
             }
             if row.flaw.is_some() || row.fields.iter().any(|field| !field.trim().is_empty()) {
@@ -90,6 +96,9 @@ impl<R: BufRead> Rows<R> {
     fn read_field(&mut self, row: &mut Row, limit: u64) -> Result<bool, Unreadable> {
         let (start, offset) = (self.cursor.location(), self.cursor.bytes());
         let is_quoted = self.dialect.has_quoting && self.cursor.peek()? == Some(b'"');
+        // Unquote the field into `self.field`. `length` counts the bytes written there, and `tail`
+        // holds the last two raw bytes. The terminator is the delimiter or line break after the
+        // field, which is missing at the end of the file.
         let (mut length, mut tail) = (0, [0; 2]);
         let (ends_row, has_terminator) = loop {
             if length == self.field.len() {
@@ -112,13 +121,18 @@ impl<R: BufRead> Rows<R> {
                 ReadFieldResult::InputEmpty | ReadFieldResult::OutputFull => {}
             }
         };
+        // Check the quoting. A well-formed quoted field has, as raw bytes, its content, a second
+        // quote for each quote in it, and two enclosing quotes. Its last byte before any terminator
+        // is a quote.
         let field = &self.field[..length];
         let quotes = field.iter().fold(0, |count, byte| count + usize::from(*byte == b'"'));
-        let raw = (self.cursor.bytes() - offset) as usize - usize::from(has_terminator);
-        let is_closed = raw == length + quotes + 2 && tail[usize::from(!has_terminator)] == b'"';
+        let raw_length = (self.cursor.bytes() - offset) as usize - usize::from(has_terminator);
+        let last_byte = tail[usize::from(!has_terminator)];
+        let is_closed = raw_length == length + quotes + 2 && last_byte == b'"';
         let text = str::from_utf8(field);
         let flaw = match is_quoted && !is_closed {
-            true if !has_terminator && raw == length + quotes + 1 => {
+            // The file has ended, and only the closing quote is missing.
+            true if !has_terminator && raw_length == length + quotes + 1 => {
                 Some("the quote that begins here is never closed".into())
             }
             true => Some(
@@ -131,6 +145,7 @@ impl<R: BufRead> Rows<R> {
         row.has_quoted |= is_quoted;
         row.has_doubled_quote |= is_quoted && is_closed && quotes > 0;
         row.has_bare_quote |= !is_quoted && quotes > 0;
+        // Keep only the row's first flaw.
         row.flaw = row.flaw.take().or_else(|| Some(start.problem(flaw?)));
         row.fields.push(text.map_or_else(|_| String::from_utf8_lossy(field).into(), String::from));
         Ok(ends_row)

@@ -81,6 +81,7 @@ impl<R: BufRead> Cursor<R> {
         for byte in &self.reader.fill_buf()?[..count] {
             self.column += 1;
             if matches!(byte, b'\r' | b'\n') {
+                // The LF of a CRLF does not count, because its CR has already ended the line.
                 self.line += u64::from(*byte == b'\r' || !self.is_after_cr);
                 self.column = 1;
             }
@@ -91,6 +92,7 @@ impl<R: BufRead> Cursor<R> {
         Ok(())
     }
 
+    /// Consumes and returns the next byte, or returns `None` at the end of the file.
     pub(super) fn next(&mut self) -> io::Result<Option<u8>> {
         let byte = self.peek()?;
         self.advance(usize::from(byte.is_some()))?;

@@ -13,6 +13,9 @@ pub(super) struct Fields<'a>(pub(super) Vec<(String, &'a RawValue)>);
 impl<'a> Fields<'a> {
     /// Returns the values of all fields named `path`. If there is none, treats `path` as a dotted
     /// path into nested objects, such as `user.id`.
+    ///
+    /// Each value is returned as JSON text. Several values mean that the object has the field
+    /// twice.
     pub(super) fn find(&self, path: &str) -> Vec<&'a str> {
         let named = self.0.iter().filter(|(name, _)| name == path).map(|(_, raw)| raw.get());
         let nested = self.0.iter().filter_map(|(name, raw)| {
@@ -30,6 +33,7 @@ impl<'de> Deserialize<'de> for Fields<'de> {
     }
 }
 
+/// `Fields` is its own visitor: an empty list collects the object's entries in their order.
 impl<'de> Visitor<'de> for Fields<'de> {
     type Value = Self;
 

@@ -1,4 +1,8 @@
 //! Turns the objects and rows of a file into operations.
+//!
+//! A *record* is one JSON object or table row. The *mapping* says what records mean. Either each is
+//! an operation with the fields that `export` writes, or, with `--into` and `--key`, each is data
+//! to store under one of its fields.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +40,7 @@ pub(super) enum MappingError {
     /// Invalid JSON. The message omits the position, because the caller adds the line in the file.
     #[error("{}", json_reason(.0))]
     Json(serde_json::Error),
+    /// The record is not a valid operation in the format that `export` writes.
     #[error("{}", .0.reason)]
     Operation(BadLine),
     #[error("missing field `{name}`")]
@@ -46,14 +51,17 @@ pub(super) enum MappingError {
     /// first field, which the message suggests instead.
     #[error("the key `{key}` must be a string or a number{}", key_advice(.key, .inner.as_deref()))]
     KeyType { key: String, inner: Option<String> },
+    /// The required column `name` is missing. `found` lists the columns that the header has.
     #[error("the header has no column `{name}`, only {found:?}; {advice}")]
     MissingColumn { name: String, found: String, advice: &'static str },
+    /// No column is spelled exactly like `name`, and several differ from it only in case.
     #[error("several columns match `{name}`; spell it as the header does")]
     AmbiguousColumn { name: String },
     #[error(
         "the header has the column {name:?} twice; rename one with --header-line and --columns"
     )]
     DuplicateColumn { name: String },
+    /// A table of operations has a column that no operation uses.
     #[error("unknown column {name:?}; expected {}; {advice}", OPERATION_COLUMNS.join(", "))]
     UnknownColumn { name: String, advice: &'static str },
 }
@@ -61,10 +69,12 @@ pub(super) enum MappingError {
 /// Returns advice to use the nested field `key.inner` as the key, or an empty text.
 fn key_advice(key: &str, inner: Option<&str>) -> String {
     let advice = inner.map(|name| format!("; try --key {:?}", format!("{key}.{name}")));
+    // Single quotes keep a shell from expanding a name such as `$oid`.
     advice.unwrap_or_default().replace('"', "'")
 }
 
 impl Mapping {
+    /// Returns the mapping that `--into`, `--key` and `--value` select.
     pub(super) fn of(arguments: &ImportArgs) -> Self {
         match (arguments.into.clone(), arguments.key.clone()) {
             (Some(shard), Some(key)) => {
@@ -74,12 +84,14 @@ impl Mapping {
         }
     }
 
-    /// Converts a JSON text.
+    /// Converts the text of one JSON object to the put or delete that it stands for.
     pub(super) fn object(&self, json: &[u8]) -> Result<Line, MappingError> {
         if !json.trim_ascii_start().starts_with(b"{") {
             return Err(MappingError::NotObject);
         }
         let Self::Records { shard, key, value } = self else {
+            // The line number 0 is a placeholder. The caller reports the error at the real
+            // location.
             return ndjson::parse(json, 0).map_err(MappingError::Operation);
         };
         let fields: Fields<'_> = serde_json::from_slice(json).map_err(MappingError::Json)?;
@@ -89,12 +101,14 @@ impl Mapping {
             _ => Err(MappingError::DuplicateField { name: name.clone() }),
         };
         let text = |raw: &str| serde_json::from_str::<String>(raw).map_err(MappingError::Json);
+        // The key is a string without its quotes, or a number exactly as written.
         let key = match field(key)? {
             raw if raw.starts_with('"') => text(raw)?,
             raw if raw.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => {
                 raw.to_owned()
             }
             raw => {
+                // If the key is an object, the error suggests its first field.
                 let inner = serde_json::from_str(raw)
                     .ok()
                     .and_then(|it: Fields<'_>| it.0.into_iter().next());
@@ -102,6 +116,8 @@ impl Mapping {
                 return Err(MappingError::KeyType { key: key.clone(), inner });
             }
         };
+        // A string is stored without its quotes, and any other value as compact JSON. Without
+        // `--value`, the whole record is stored.
         let value = match value.as_ref().map(field).transpose()? {
             Some(raw) if raw.starts_with('"') => text(raw)?.into_bytes(),
             Some(raw) => minified(raw.as_bytes()),
@@ -120,6 +136,8 @@ impl Mapping {
         self.required().iter().all(|name| fields.iter().any(|it| is_alike(it.trim(), name)))
     }
 
+    /// Returns the names of the columns that a table must have: `org`, `ns` and `key` for
+    /// operations, or else those that `--key` and `--value` name.
     fn required(&self) -> Vec<&str> {
         match self {
             Self::Operations => OPERATION_COLUMNS[..3].into(),
@@ -142,6 +160,8 @@ impl Mapping {
             let found: String = names.join(", ").chars().take(200).collect();
             return Err(MappingError::MissingColumn { name: (*missing).into(), found, advice });
         }
+        // A required name may differ from its column in case, but only if one column matches that
+        // way.
         let is_unclear = |name: &&&str| {
             !names.iter().any(|it| it == **name)
                 && names.iter().filter(|it| is_alike(it, name)).count() > 1
@@ -149,6 +169,7 @@ impl Mapping {
         if let Some(name) = required.iter().find(is_unclear) {
             return Err(MappingError::AmbiguousColumn { name: (*name).into() });
         }
+        // Refuse duplicate names, and in a table of operations also unknown ones.
         let mut seen = BTreeSet::new();
         for name in names.iter().filter(|name| !name.is_empty()) {
             if !seen.insert(name) {
@@ -189,6 +210,7 @@ fn position(columns: &[String], name: &str) -> Option<usize> {
     found.filter(|_| !name.is_empty())
 }
 
+/// Returns whether two names are equal if case is ignored, also beyond ASCII.
 fn is_alike(one: &str, other: &str) -> bool {
     one.chars().flat_map(char::to_lowercase).eq(other.chars().flat_map(char::to_lowercase))
 }

@@ -1,4 +1,6 @@
 //! Converts import lines to key-value operations, and interprets their replies.
+//!
+//! A *frame* is one proposed write. Each line of the file becomes one frame.
 
 use quorate::access::DenialKind;
 use quorate::kv::Op;
@@ -12,6 +14,7 @@ use crate::keys::ndjson::Line;
 /// Why a line cannot be converted to a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OperationError {
+    /// The store would refuse the operation in any state, for example because its key is too long.
     #[error("{0}")]
     Invalid(Refusal),
     #[error("its frame would have {bytes} bytes, at most {FRAME_BYTES_MAX} are allowed")]

@@ -1,4 +1,7 @@
 //! The session of an import, which makes each line apply once, even across restarts.
+//!
+//! The cluster remembers the decision for each numbered write (*frame*) of a session, and so
+//! detects repeats. If the cluster requires signed frames, a *signer* holds the session's key.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -64,6 +67,9 @@ pub(super) struct Session<'a> {
 
 impl<'a> Session<'a> {
     /// Returns the session for the file with this digest, and whether an earlier run began it.
+    ///
+    /// `state_dir` stores the progress between runs. With `None`, the import cannot resume.
+    /// `within` is how long a request may stay unanswered.
     pub(super) fn begin(
         backend: &'a Arc<dyn Backend>,
         state_dir: Option<&Path>,
@@ -82,17 +88,20 @@ impl<'a> Session<'a> {
                 let (file, anew) = (&options.file, options.anew);
                 let begun = ImportState::begin(directory, digest, file, anew, signer.as_ref());
                 let (state, resumed) = begun.map_err(unusable)?;
+                // Sign with the stored key, which for a resumed import is that of the earlier run.
                 signer = signer.map(|model| state.signer(&model)).transpose().map_err(unusable)?;
                 (Some(state), resumed)
             }
         };
         let signer = signer.map(Arc::new);
+        // A signed session gets its id from the signer. Any other id is stored, or else random.
         let id = match (&state, &signer) {
             (_, Some(signer)) => signer.session(),
             (Some(state), None) => state.session(),
             (None, None) => SessionId::random().map_err(Failure::service)?,
         };
         let (groups, renewed) = (HashMap::new(), Instant::now());
+        // Only with several groups must the session track the group of each namespace.
         let namespaces = (backend.status().groups.len() > 1).then(HashSet::new);
         let earlier_groups = state.iter().flat_map(ImportState::groups);
         let session = Self {
@@ -295,6 +304,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// Opens the session in the group that holds the namespace `shard`. Retries temporary failures
+    /// until `self.within` has passed.
     async fn open(&self, shard: &ShardKey) -> Result<(), Failure> {
         let deadline = Instant::now() + self.within;
         let mut backoff = BACKOFF;
@@ -306,13 +317,14 @@ impl<'a> Session<'a> {
             let open = open.map_err(Failure::service)?;
             let problem = match self.backend.propose(open, self.within.min(ATTEMPT_TIMEOUT)).await {
                 Ok(Decision::Accept(_)) => return Ok(()),
-                // The frame has expired because it was based on a stale log time, which an idle
-                // group last reported. Retry.
+                // The frame's expiry time was computed from the replicated clock as last reported.
+                // In an idle group that time is stale, so the frame has expired at once. Retry.
                 Ok(Decision::Reject(rejection @ Rejection::Expired)) => rejection.to_string(),
                 Ok(Decision::Reject(rejection)) => return Err(Failure::service(rejection)),
-                // When an import resumes, the nodes may no longer have the proof that its session
-                // was opened. It is enough that a node reports the session as open, because the
-                // decision of every line comes with its own proof.
+                // A client of validators accepts a decision only with a proof. When an import
+                // resumes, the nodes may no longer have the proof that its session was opened. It
+                // is enough that a node reports the session as open, because the decision of every
+                // line comes with its own proof.
                 Ok(Decision::Timeout | Decision::Undecided) if self.is_open(shard).await => {
                     return Ok(());
                 }

@@ -1,4 +1,7 @@
 //! The records of the file to import, in any of its formats.
+//!
+//! The formats are NDJSON (one object on each line), a JSON array, and a *table* (CSV or TSV). A
+//! *record* is one object or row. The *mapping* turns a record into a put or a delete.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
@@ -20,10 +23,12 @@ use crate::keys::ndjson::{self, BadLine, Line, Lines};
 /// How many bytes at the start of a file are examined to detect its format and its header.
 const START_BYTES: u64 = 1 << 20;
 
+/// The error message for a file whose format cannot be detected.
 const UNKNOWN_FORMAT: &str = "the file is in none of the formats that can be imported: NDJSON, a \
     JSON array, or CSV or TSV with the required columns. Unpack it, or save it in one of them. If \
     it has such a format, pass --format, --encoding or --columns";
 
+/// The file's content, decoded to UTF-8.
 type Input = Text<BufReader<Arc<File>>>;
 
 /// An operation of the file.
@@ -35,14 +40,18 @@ pub(super) struct Record {
     pub(super) line: Line,
 }
 
+/// An open file to import, which yields its records one at a time.
 #[derive(Debug)]
 pub(super) struct ImportSource<'a> {
     pub(super) options: &'a ImportArgs,
     file: Arc<File>,
     /// The digest of the file.
     pub(super) digest: blake3::Hash,
+    /// The size of the file, for the progress display.
     pub(super) bytes_total: u64,
+    /// Turns each record into a put or a delete.
     mapping: Mapping,
+    /// The parser for the detected format.
     reader: Reader,
 }
 
@@ -60,6 +69,7 @@ impl<'a> ImportSource<'a> {
     /// records uncertain, such as an unclosed quote.
     pub(super) fn new(file: File, options: &'a ImportArgs) -> Result<Self, Failure> {
         let (file, mapping) = (Arc::new(file), Mapping::of(options));
+        // Hash the whole file first. The hash identifies the import if it has to resume.
         let read = || {
             let mut hasher = blake3::Hasher::new();
             hasher.update_reader(&*file)?;
@@ -77,10 +87,11 @@ impl<'a> ImportSource<'a> {
         let ImportArgs { encoding, delimiter, header_line, columns, .. } = self.options;
         let choices =
             serde_json::json!([encoding.map(|it| it.name()), delimiter, header_line, columns]);
-        // Without these options, keep the hash that older versions computed, so that their
-        // unfinished imports can resume.
+        // If none of these options is set, leave them out of the hash. Older versions lack them,
+        // and their unfinished imports must be able to resume. `()` becomes JSON `null`.
         let choices = Some(choices).filter(|it| *it != serde_json::json!([(), (), (), ()]));
         let format = match (&self.reader, &self.mapping) {
+            // For the same reason, plain NDJSON operations use the file's digest alone.
             (Reader::Lines(_), Mapping::Operations) if choices.is_none() => return self.digest,
             (Reader::Lines(_), _) => "ndjson",
             (Reader::Array { .. }, _) => "json",
@@ -113,7 +124,12 @@ impl<'a> ImportSource<'a> {
 }
 
 impl Reader {
+    /// Chooses the parser for `file`, from the options, the file's name and its first bytes.
+    ///
+    /// A table or a JSON array is checked to its end first, because a syntax error there would stop
+    /// the import halfway.
     fn new(file: &Arc<File>, options: &ImportArgs, mapping: &Mapping) -> Result<Self, Unreadable> {
+        // Each call reads the file from its beginning.
         let open = || -> io::Result<Input> {
             (&**file).rewind()?;
             let raw = BufReader::with_capacity(64 << 10, Arc::clone(file));
@@ -124,7 +140,7 @@ impl Reader {
         let has_table_option = options.delimiter.is_some()
             || options.header_line.is_some()
             || options.columns.is_some();
-        let is_table = match options.format {
+        let options_say_table = match options.format {
             Some(ImportFormat::Json | ImportFormat::Ndjson) if has_table_option => {
                 let reason = "--delimiter, --header-line and --columns apply only to tables";
                 return Err(Location::of_line(1).problem(reason).into());
@@ -132,26 +148,31 @@ impl Reader {
             Some(format) => matches!(format, ImportFormat::Csv | ImportFormat::Tsv),
             None => has_table_option,
         };
+        // Try a table if the options ask for one, or if the file does not begin like JSON.
         let mut format = options.format.or_else(|| json_format(&options.file, &start));
-        if is_table || format.is_none() {
-            if let Some(table) = find_table(&start, (options, mapping), is_table, open)? {
+        if options_say_table || format.is_none() {
+            if let Some(table) = find_table(&start, (options, mapping), options_say_table, open)? {
                 return Ok(Self::Table { rows: table.rows(open()?)?, table });
             }
             // Not a table. It may still be NDJSON whose first lines are invalid, and those must not
-            // prevent the import of the other lines.
+            // prevent the import of the other lines. Search as many lines as for a header.
             let has_objects = line_starts(&start).take(LINES_ABOVE_MAX + 1).any(is_json);
-            if !has_objects && !is_named(&options.file, "ndjson") || start.contains(&0) {
+            let may_be_ndjson = has_objects || is_named(&options.file, "ndjson");
+            let is_binary = start.contains(&0);
+            if !may_be_ndjson || is_binary {
                 return Err(Location::of_line(1).problem(UNKNOWN_FORMAT).into());
             }
         }
-        // Check for JSON that spans several lines. Read as NDJSON, a nested object on a line of its
-        // own would be imported as a record.
+        // Unless the user has chosen the format, check for JSON that spans several lines, and treat
+        // it as a JSON document. Read as NDJSON, a nested object on a line of its own would be
+        // imported as a record.
         let may_span = options.format.is_none() && format != Some(ImportFormat::Json);
         let spans = may_span && json_layout::spans_lines(open()?)?;
         format = if spans { Some(ImportFormat::Json) } else { format };
         if format != Some(ImportFormat::Json) {
             return Ok(Self::Lines(Lines::new(open()?)));
         }
+        // Check the syntax of the whole array before any element is imported.
         let check = || {
             let mut elements = Elements::new(open()?)?;
             while elements.next()?.is_some() {}
@@ -166,11 +187,17 @@ impl Reader {
         Ok(Self::Array { elements: Elements::new(open()?)?, count: 0 })
     }
 
+    /// Returns the next record, or `None` at the end of the file.
+    ///
+    /// The inner error is one bad record, which the import reports and skips. The outer error means
+    /// that the rest of the file cannot be read.
     fn next(&mut self, mapping: &Mapping) -> Result<Option<Result<Record, BadLine>>, Unreadable> {
+        // If a bad record is not valid UTF-8, report the encoding instead of the parser's error.
         let explained = |json: &[u8], bad: BadLine| match str::from_utf8(json) {
             Ok(_) => bad,
             Err(_) => BadLine { reason: INVALID_TEXT.into(), ..bad },
         };
+        // Each format yields the record's serial number, its location, and its operation or error.
         let next = match self {
             Self::Lines(lines) => {
                 let parse = |json: &[u8], number| match mapping {
@@ -202,6 +229,8 @@ impl Reader {
 
 /// Detects the layout of a CSV or TSV table, or returns `None` if the file is not a table.
 /// `is_table` means that the options declare it to be one.
+///
+/// `start` is the beginning of the file, and each call of `open` reads the file from there.
 fn find_table(
     start: &[u8],
     (options, mapping): (&ImportArgs, &Mapping),
@@ -209,19 +238,21 @@ fn find_table(
     open: impl Fn() -> io::Result<Input>,
 ) -> Result<Option<Table>, Unreadable> {
     let (top, is_csv) = (Top::new(start, options), is_named(&options.file, "csv"));
+    // A line can be the header if it has as many fields as `--columns` names, or without that
+    // option, if it has the required columns.
     let header = top.header(|fields| match &options.columns {
-        // R omits the first column's name from the header, so allow one more column.
+        // The R language omits the first column's name from the header, so allow one more column.
         Some(columns) => {
             let lacking = usize::from(options.header_line.is_some() && fields.len() > 1);
             (named(fields)..=fields.len() + lacking).contains(&columns.len())
         }
         None => mapping.has_required(fields),
     });
-    // Zero bytes near the start indicate an archive, a workbook, or UTF-16 without a byte order
-    // mark.
+    // Zero bytes up to the end of the header indicate an archive, a workbook, or UTF-16 without a
+    // byte order mark. Without a header, all of `start` is searched.
     let lines = if let Ok(Some(header)) = &header { header.row.line as usize } else { usize::MAX };
-    let below = line_starts(start).nth(lines).map_or(0, <[u8]>::len);
-    if start[..start.len() - below].contains(&0) {
+    let bytes_below = line_starts(start).nth(lines).map_or(0, <[u8]>::len);
+    if start[..start.len() - bytes_below].contains(&0) {
         return Ok(None);
     }
     let is_table = is_table || is_csv || is_named(&options.file, "tsv");
@@ -237,9 +268,13 @@ fn find_table(
                 .problem(reason)
                 .into());
         }
+        // There is no header, but a JSON object, so the file may be NDJSON.
         (None, None) if !is_table && line_starts(start).take(LINES_ABOVE_MAX).any(is_json) => {
             return Ok(None);
         }
+        // No line has the required columns. Take the line that looks most like a header, so that
+        // `Table::read` can say which column it lacks. Unless the file is declared to be a table, a
+        // matching row must follow that line.
         (None, None) => match top.likeliest(!is_table) {
             None if is_table => {
                 let line = Location::of_line(options.header_line.unwrap_or(1));
@@ -249,7 +284,8 @@ fn find_table(
             Some(header) => header,
         },
     };
-    Table::read(header, (options, mapping), options.format.is_some() || is_csv, open).map(Some)
+    let has_known_quoting = options.format.is_some() || is_csv;
+    Table::read(header, (options, mapping), has_known_quoting, open).map(Some)
 }
 
 fn is_named(path: &Path, extension: &str) -> bool {
@@ -261,6 +297,7 @@ fn json_format(path: &Path, start: &[u8]) -> Option<ImportFormat> {
     match start.trim_ascii_start() {
         [] => Some(ImportFormat::Ndjson),
         text if is_json(text) => Some(ImportFormat::Ndjson),
+        // A table's title can begin with `[` too. Require an object or `]` next, or a `.json` name.
         [b'[', rest @ ..] => {
             let has_objects = matches!(rest.trim_ascii_start(), [b'{' | b']', ..]);
             (has_objects || is_named(path, "json")).then_some(ImportFormat::Json)

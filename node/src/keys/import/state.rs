@@ -93,8 +93,10 @@ impl ImportState {
         SessionId::new(number.expect("checked when it was read").to_be_bytes())
     }
 
-    /// Restores the signer of the import's session from the stored key. `model` is any signer of
-    /// the same client.
+    /// Restores the signer, which signs the writes of the import's session, from the stored key.
+    ///
+    /// `model` is any signer of the same client, and supplies all but the session's key. Fails if
+    /// the key is missing or belongs to another session.
     pub(crate) fn signer(&self, model: &Signer) -> io::Result<Signer> {
         let key = self.stored.key.as_ref().and_then(|key| BASE64_STANDARD.decode(key).ok());
         let signer = key.and_then(|key| model.resume(&key).ok());
@@ -186,6 +188,7 @@ impl StateFile {
     }
 }
 
+/// Returns the error for a state file at `path` from which the import cannot resume.
 fn unusable(path: &Path, problem: &str) -> io::Error {
     let path = path.display();
     io::Error::other(format!(

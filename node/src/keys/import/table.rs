@@ -1,4 +1,8 @@
 //! Decides how to read a CSV or TSV table, and refuses a table that could be read in two ways.
+//!
+//! A *dialect* is a delimiter and the rules for quotes. A *survey* is one pass over all rows in one
+//! dialect, before anything is imported. It finds *flaws*, which are errors of quoting or encoding,
+//! and *doubts*, which are signs that well-formed rows would be misread.
 
 use std::io::{self, BufRead};
 
@@ -9,12 +13,15 @@ use super::mapping::Mapping;
 use crate::cli::ImportArgs;
 use crate::keys::ndjson::BadLine;
 
+/// The detected layout of a CSV or TSV file.
 #[derive(Clone, Debug)]
 pub(super) struct Table {
     pub(super) dialect: Dialect,
     /// The line of the header, or of the first row if there is none.
     line: u64,
+    /// `false` if `--columns` names the columns of a file that begins with data.
     has_header: bool,
+    /// The names of the columns. A column without a name is not imported.
     pub(super) columns: Vec<String>,
     /// Whether the user has named the columns, so that an empty name skips its column.
     is_named_by_user: bool,
@@ -22,6 +29,7 @@ pub(super) struct Table {
     pub(super) notes: Vec<String>,
 }
 
+/// The optional checks of a survey for signs that the table is misread.
 #[derive(Clone, Copy)]
 struct Checks<'a> {
     /// Whether the first column has no name and is skipped. It must then hold only row numbers.
@@ -34,12 +42,15 @@ struct Checks<'a> {
 /// The result of reading all rows in one dialect: the errors, and how quotes are used.
 #[derive(Default)]
 struct Survey {
+    /// The first quoting or encoding error. The survey stops there.
     flaw: Option<BadLine>,
     /// The first sign that well-formed rows would be imported wrongly, such as a second header.
     doubt: Option<BadLine>,
     /// The line of the first row with a quoted field.
     first_quoted: Option<u64>,
+    /// Whether a quoted field contains `""`, which suggests that a spreadsheet wrote the file.
     has_doubled_quote: bool,
+    /// Whether an unquoted field contains a quote, which suggests that quotes are plain text.
     has_bare_quote: bool,
     /// The number of rows whose fields do not match the columns.
     misfits: u64,
@@ -56,6 +67,7 @@ impl Table {
         has_known_quoting: bool,
         open: impl Fn() -> io::Result<R>,
     ) -> Result<Self, Unreadable> {
+        // Take the column names from `--columns`, or else from the header.
         let has_header = options.columns.is_none() || options.header_line.is_some();
         if let Some(flaw) = row.flaw.filter(|_| has_header) {
             return Err(flaw.into());
@@ -69,11 +81,14 @@ impl Table {
         let notes = Vec::from_iter(skips_text.then_some(title));
         let mut table = Self { dialect, line, has_header, columns, is_named_by_user, notes };
 
+        // Survey the rows. An unnamed first column would be lost from a record that is stored
+        // whole, so the survey must then check that it holds only row numbers.
         let drops_first = table.columns[0].is_empty() && !is_named_by_user && mapping.keeps_all();
         let checks =
             Checks { drops_first, header_of: options.header_line.is_none().then_some(mapping) };
         let mut survey = table.survey(open()?, checks)?;
-        let is_known = has_known_quoting || has_header && row.has_quoted;
+        // A quoted name in the header also shows that quotes enclose fields.
+        let is_known = has_known_quoting || (has_header && row.has_quoted);
         if let Some(quoted) =
             survey.first_quoted.filter(|_| dialect.delimiter == b'\t' && !is_known)
         {
@@ -82,10 +97,13 @@ impl Table {
             let mut plain = table.clone();
             plain.dialect = Dialect { has_quoting: false, is_padded: false, ..dialect };
             let as_text = plain.survey(open()?, checks)?;
+            // Quoting is needed if it makes more rows match the columns.
             let needs_quoting = survey.flaw.is_none() && survey.misfits < as_text.misfits;
             let is_spreadsheet = survey.has_doubled_quote || needs_quoting;
             let is_dump = survey.has_bare_quote || survey.flaw.is_some();
-            if is_dump && !is_spreadsheet || as_text.flaw.is_some() {
+            // Keep quotes as text if only a dump fits the evidence. A flaw in `as_text` can only be
+            // one of encoding or size, and is reported below. If both or neither fit, ask the user.
+            if (is_dump && !is_spreadsheet) || as_text.flaw.is_some() {
                 plain.notes.push("quotes are kept as text".into());
                 (table, survey) = (plain, as_text);
             } else if is_dump || !is_spreadsheet {
@@ -115,6 +133,8 @@ impl Table {
     /// Fails if a row lacks a column, or has a field that no column would store.
     pub(super) fn check(&self, Row { line, fields, .. }: &Row) -> Result<(), BadLine> {
         let Self { columns, .. } = self;
+        // A value under an unnamed column would be lost. That is allowed in the first column, which
+        // the survey checks for row numbers, and in a column that the user has left unnamed.
         let has_no_column = |at: &usize| match columns.get(*at) {
             Some(name) => {
                 name.is_empty() && *at > 0 && !self.is_named_by_user && !fields[*at].is_empty()
@@ -123,6 +143,7 @@ impl Table {
             // shifted the row.
             None => true,
         };
+        // `named` counts the columns up to the last one that has a name.
         let reason = if fields.len() < named(columns) {
             format!("has {} fields, but the header has {}", fields.len(), named(columns))
         } else if let Some(at) = (0..fields.len()).find(has_no_column) {
@@ -137,13 +158,16 @@ impl Table {
         Err(Location::of_line(*line).problem(reason))
     }
 
-    /// Reads the rows in the table's dialect, up to the first malformed one.
+    /// Reads the rows of `text` in the table's dialect, up to the first malformed one. Returns the
+    /// problems that it found, and how the rows use quotes.
     fn survey(&self, text: impl BufRead, checks: Checks<'_>) -> Result<Survey, Unreadable> {
         let (mut rows, mut survey) = (self.rows(text)?, Survey::default());
         for number in 0.. {
             let row = match rows.next() {
                 Ok(Some(row)) => row,
                 Ok(None) => break,
+                // An oversized row may come from an unclosed quote. Count it as quoted, so that the
+                // caller also tries to read the quotes as text.
                 Err(Unreadable::Malformed(flaw)) => {
                     Row { line: flaw.line, flaw: Some(flaw), has_quoted: true, ..Row::default() }
                 }
@@ -173,11 +197,14 @@ impl Table {
         let names = || self.columns.iter().filter(|name| !name.is_empty());
         let is_in_row =
             |name: &String| fields.iter().any(|it| it.trim().eq_ignore_ascii_case(name));
+        // A row looks like a header if it begins with a byte order mark, as in concatenated files,
+        // or repeats all column names, or has the required names and no number.
         let is_header = |mapping: &Mapping| {
             fields[0].starts_with('\u{feff}')
                 || names().all(is_in_row)
                 || !has_number(fields) && mapping.has_required(fields)
         };
+        // A line such as `---+---` below the header comes from Markdown or a SQL shell.
         let is_rule = |field: &String| field.chars().all(|it| "-:+| ".contains(it));
         let reason = if number == 0 && fields.concat().contains("---") && fields.iter().all(is_rule)
         {
