@@ -1,4 +1,6 @@
 //! Drives the engine: queues its inputs, runs its timers, and holds back the output that must wait.
+//!
+//! The *engine* is the consensus protocol of one group, written as a state machine without I/O.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -148,7 +150,8 @@ impl EngineLoop {
         self.engine.forwarded_by(batch, node);
     }
 
-    /// Calls [`Engine::request_snapshot`], and returns whether the engine has accepted.
+    /// Asks the engine to catch up from a peer's snapshot instead of from the log. Returns `false`
+    /// if no snapshot can come. See [`Engine::request_snapshot`].
     pub(crate) fn request_snapshot(&mut self) -> bool {
         self.engine.request_snapshot().is_ok()
     }

@@ -89,7 +89,8 @@ impl Inheritance {
     }
 }
 
-/// Makes `state` continue in `timeline`.
+/// Makes `state` continue in the new `timeline`, which tells clients that writes they have seen may
+/// be lost. Fails if the state machine refuses the timeline, or panics.
 pub(crate) fn fork(state: &mut GroupState, timeline: Timeline) -> Result<(), HandOverError> {
     let begun = catch_panic(|| {
         let checked = state.machine().check_timeline(&timeline);

@@ -1,4 +1,5 @@
-//! Work with a state machine that may block. The shell runs it on a thread of its own.
+//! Work with a state machine that may block. The shell (the node's threads and I/O) runs it on a
+//! thread of its own, so that the core (the group's logic) never waits.
 //!
 //! A job owns the machine and the sessions, and touches nothing else. The core goes on with
 //! consensus meanwhile, and gets them back with the result.
@@ -114,15 +115,17 @@ impl MachineJob {
         Self { state, work, reservation: None }
     }
 
-    /// Does the work, and catches its panics. Blocks for as long as the machine does.
+    /// Does the work, and catches its panics. Blocks for as long as the state machine does.
     ///
-    /// A database commits `stamp`, which the caller must read after it has taken the job. Between
-    /// batches, `has_time` says whether to apply another before the first are answered.
+    /// If the state machine has a database, `stamp` is committed with its changes. The caller must
+    /// read `stamp` after it has taken the job. Between batches, `has_time` says whether to apply
+    /// another batch, or to return so that the callers of the applied ones get their answers.
     pub fn run(self, stamp: Stamp, has_time: &mut dyn FnMut() -> bool) -> FinishedJob {
         let Self { mut state, work, reservation: _reservation } = self;
         let (index, mut fault) = (state.applied(), None);
         let changes_in_place = matches!(work, Work::Apply(..) | Work::Rewind(_));
         let gate = state.application().and_then(|application| application.read_gate());
+        // Keep readers out until this function returns, so that none sees a half-changed state.
         let _closed = gate.filter(|_| changes_in_place).map(ReadGate::close);
         let done = catch_panic(|| match work {
             Work::Apply(batches, boundaries) => {

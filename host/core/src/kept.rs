@@ -1,7 +1,8 @@
-//! Keeps the accepted frames of a group in its checkpoint, until the program releases them.
+//! Keeps a group's accepted frames (writes) in its checkpoint, until the program *releases* them.
 //!
 //! A stateless group has no state from which a subscriber could catch up. The kept frames let a
-//! subscriber read on after the log is trimmed. A frame's *place* is its batch index and slot.
+//! subscriber read on after the log is trimmed. A frame's *place* is its batch index and its slot
+//! (its number in the batch). A *page* has about 64 KiB of consecutive frames.
 //!
 //! ```text
 //!   released    page     page     open page
@@ -28,7 +29,8 @@ use serde::{Deserialize, Serialize};
 use self::page::OpenPage;
 pub(crate) use self::page::{KeptFrame, PAGE_KEY, Place};
 
-/// The key of the [`Marker`]. It is stored, so it must not change.
+/// The checkpoint key of the [`Marker`], which says where the kept frames begin. It is stored, so
+/// it must not change.
 pub(crate) const MARKER_KEY: u8 = b'k';
 
 /// The checkpoint record that says where the kept frames begin.
@@ -41,11 +43,15 @@ pub(crate) struct Marker {
     pub(crate) released: Option<Position>,
 }
 
+/// Tracks the pages of kept frames, and which of them the next checkpoint must write or remove.
+/// Only the newest page is *open* for more frames; the others are *full*.
 #[derive(Debug, Default)]
 pub(crate) struct KeptFrames {
+    /// Where the kept frames begin.
     pub(crate) marker: Marker,
     /// The last place and the size of each full page.
     full: VecDeque<(Place, u64)>,
+    /// The total size of the full pages.
     full_bytes: u64,
     /// The newest page, to which frames are appended.
     open: Option<OpenPage>,
@@ -62,8 +68,8 @@ impl KeptFrames {
         Self { marker: Marker { after, released: None }, ..Self::default() }
     }
 
-    /// Returns a placeholder for the time in which a job owns the real value. It reports the same
-    /// marker and size, but has no pages.
+    /// Returns a placeholder to use while another thread has the real value to apply batches. It
+    /// reports the same marker and size, but has no pages.
     pub(crate) fn stand_in(&self) -> Self {
         Self { marker: self.marker, full_bytes: self.bytes(), ..Self::default() }
     }
@@ -73,6 +79,8 @@ impl KeptFrames {
         self.full_bytes + self.open.as_ref().map_or(0, OpenPage::bytes)
     }
 
+    /// Appends a frame to the newest (*open*) page, or starts a new page if that one is full.
+    /// Records what the next checkpoint must write or remove as a result.
     pub(crate) fn push(&mut self, place: Place, frame: &Frame) {
         let Some(open) = &mut self.open else {
             (self.open, self.is_open_stored) = (Some(OpenPage::new(place, frame)), false);
@@ -83,6 +91,8 @@ impl KeptFrames {
             // The key of a page names its last frame, so the copy under the old key is obsolete.
             None if was_stored => drop(self.changes.insert(last, None)),
             None => {}
+            // The frame has started a new page. The full page is unchanged, so it needs a write
+            // only if no checkpoint has it yet.
             Some(full) => {
                 self.add_full(last, full.len() as u64);
                 if !was_stored {
@@ -92,12 +102,14 @@ impl KeptFrames {
         }
     }
 
+    /// Counts a page that takes no more frames. `last` is the place of its last frame.
     fn add_full(&mut self, last: Place, bytes: u64) {
         self.full.push_back((last, bytes));
         self.full_bytes += bytes;
     }
 
-    /// Drops the pages that have no frame after `position`.
+    /// Drops the pages that have no frame after `position`, which the program no longer needs. Does
+    /// nothing if a later position is already released.
     pub(crate) fn release(&mut self, position: Position) {
         let place = (position.index, position.slot);
         if self.marker.released.is_some_and(|it| (it.index, it.slot) > place) {
@@ -107,6 +119,8 @@ impl KeptFrames {
         while let Some((last, bytes)) = self.full.pop_front_if(|(last, _)| *last <= place) {
             self.full_bytes -= bytes;
             self.marker.after = last;
+            // Cancel the pending write of the page. Without one, a checkpoint already has the page,
+            // so the next checkpoint must remove it.
             if self.changes.remove(&last).is_none() {
                 self.changes.insert(last, None);
             }
@@ -119,7 +133,9 @@ impl KeptFrames {
         }
     }
 
-    /// Returns the pairs that have changed since the last call.
+    /// Returns the key-value pairs that the next checkpoint must store: the pages that have changed
+    /// since the last call, and the marker of where the kept frames begin. A pair without a value
+    /// removes its page.
     pub(crate) fn begin_checkpoint(&mut self) -> impl Iterator<Item = Pair> + Send + use<> {
         let is_stored = std::mem::replace(&mut self.is_open_stored, true);
         let open = self.open.as_ref().filter(|_| !is_stored).map(|it| (it.last(), Some(it.seal())));
@@ -129,7 +145,8 @@ impl KeptFrames {
         pages.map(|(last, value)| Pair { key: page::key(last).into(), value }).chain([marker])
     }
 
-    /// Restores a page. Pages come in the order of their keys, and the last one stays open.
+    /// Restores a page from a checkpoint. Pages come oldest first, so each one makes its
+    /// predecessor count as full, and the last one stays open for more frames.
     pub(crate) fn restore_page(&mut self, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
         let page = page::last_of(key).and_then(|last| OpenPage::reopen(last, value));
         let page = page.ok_or_else(|| RestoreError::new("a page of kept frames is malformed"))?;

@@ -24,7 +24,8 @@ pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
         .map_err(|panic| CaughtPanic { message: panic_message(&*panic).to_owned() })
 }
 
-/// Logs the message of a panic at `index`, and returns the text that replaces it everywhere else.
+/// Logs the first 500 characters of the message of a panic in batch `index`. Returns the text that
+/// errors and the status show instead of the message.
 ///
 /// The message can quote the data of any tenant, and by default every client may read the status.
 pub(crate) fn log_message(index: u64, message: &str) -> &'static str {

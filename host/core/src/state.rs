@@ -1,5 +1,10 @@
 //! Replicated state of one group: the state machine and all other data that must be equal on all
 //! nodes.
+//!
+//! A frame is one write. Its *slot* is its number in its batch, and its *place* is the batch index
+//! with the slot. The *epoch* rises with each driver switch or restore. The *timeline* changes when
+//! writes may have been lost. The *history hash* is a running hash of all outcomes, which nodes
+//! compare.
 
 pub(crate) mod apply;
 mod commit;
@@ -69,17 +74,22 @@ pub(crate) struct GroupState {
     /// The start of the current epoch, or `None` in the first epoch.
     began: Option<EpochTransition>,
     timeline: Timeline,
+    /// Identifies the sequence of frames in which a subscriber's cursor is valid.
     /// Taken from the history hash after the timeline's first frames under protocol version 6.
     history_id: Option<HistoryId>,
     machine: Box<dyn StateMachine>,
+    /// The state before the first batch.
     origin: origin::Origin,
+    /// The writers' sessions, which ensure that a repeated frame is applied only once.
     sessions: Sessions,
+    /// The replicated clock, as of the last batch.
     log_time: LogTime,
     /// Total size of all batches since the group was founded.
     bytes: u64,
     history: History,
     /// The index and slot of the last accepted frame; zeros before the first.
     accepted: (Index, u32),
+    /// Whether the state machine asks for `kept`, or a restored checkpoint has kept frames.
     keeps_frames: bool,
     /// The accepted frames that checkpoints keep for subscribers. `None` unless the state machine
     /// asks for that, and the protocol version supports it.
@@ -88,21 +98,25 @@ pub(crate) struct GroupState {
     /// the log omit them, and so see each accepted frame once. Most batches have none. Like log
     /// retention, this is node-local.
     omissions: BTreeMap<Index, Vec<u32>>,
+    /// What the state machine has reported for the accepted frames of the last batch.
     outcomes: Outcomes,
+    /// For each frame of the last batch, whether it was accepted, and if not, why.
     frame_outcomes: Vec<(FrameId, PayloadHash, FrameOutcome)>,
     /// The empty buffer for the accepted frames of the next batch.
     spare: Vec<BatchFrame>,
     /// If the machine has a database: the trimmed batches whose omissions are still recorded there.
     stale_omissions: Option<Vec<Index>>,
-    /// While a job has the machine and the sessions: the number of sessions that it took.
+    /// While a job on another thread has the state machine and the sessions: their number.
     lent_sessions: Option<usize>,
     /// The last index at which a batch has shown that its proposer has this history.
     witnessed: Index,
-    /// The steps to leave out.
+    /// The calls of application code that the group leaves out, because they have panicked.
     pub(crate) skipped_steps: Vec<Skip>,
     /// The index from which a recovery departs from the history hashes that the log records.
     pub(crate) forked_at: Option<Index>,
+    /// Where a replay first differed from the recorded history, and whether that is tolerated.
     pub(crate) departure: other_outcomes::Departure,
+    /// Tracks the values that a single node records, so that a new build cannot change them.
     pub(crate) recorder: results::Recorder,
 }
 
@@ -263,8 +277,11 @@ impl GroupState {
         let omissions = decode_omissions(&own.state)?;
         let timeline = metadata.timeline.unwrap_or(Timeline::FIRST);
         self.application().into_iter().for_each(|it| it.restores_in(timeline.id));
+        // Restore the state machine from its key-value pairs.
         self.machine.restore(&mut InTimeline { pairs: machine, timeline: timeline.id })?;
         self.origin.is_unstored = false;
+        // Restore the pairs that the node itself stores (`host`): sessions, and the frames kept for
+        // subscribers. The first byte of a key says which kind it is.
         let mut sessions = Sessions::new(self.sessions.limits());
         let mut kept: Option<Box<KeptFrames>> = None;
         host.visit_pairs(&mut |key, value| match key.split_first() {
@@ -279,6 +296,7 @@ impl GroupState {
         })?;
         self.keeps_frames |= kept.is_some();
         self.kept = kept;
+        // Take over the metadata.
         (self.protocol, self.epoch, self.began) = (protocol, metadata.epoch, metadata.began);
         (self.timeline, self.history_id) = (timeline, metadata.history_id);
         self.log_time = LogTime::from_ms(metadata.log_time);
@@ -288,6 +306,7 @@ impl GroupState {
         self.sessions = sessions;
         self.omissions = omissions;
         self.doubt_voids();
+        // The slot `u32::MAX` stands for the end of the batch.
         let position = self.position_of(index, u32::MAX);
         if let Some(application) = self.application() {
             application.restored_at(position);
@@ -311,7 +330,8 @@ impl GroupState {
         self.sessions.prefetch(frames);
     }
 
-    /// Applies the batch at `index`, which must be the next index.
+    /// Applies the batch at `index`, which must be the next index. `stamped` is the log time (the
+    /// replicated clock) that its proposer has put in it.
     ///
     /// # Panics
     ///
@@ -334,11 +354,14 @@ impl GroupState {
         let (mut fresh, mut omitted) = (std::mem::take(&mut self.spare), Vec::new());
         fresh.reserve(frames.size_hint().0);
         let mut rejected = 0;
+        // The slots of frames that the group has agreed to skip, because they panic.
         let left_out =
             if self.skipped_steps.is_empty() { Vec::new() } else { self.begin_skips(index) };
+        // Decide each frame. It is *fresh* if it is valid and its session has not seen it before.
         for (slot, HashedFrame { frame, hash }) in (0..).zip(frames) {
             let (id, content) = (frame.id, Content::new(&frame, hash));
             let position = self.position_of(index, slot);
+            // A release, which deletes frames kept for subscribers, must name a known position.
             let refusal = self.kept.as_ref().and_then(|_| self.check_if_release(&frame).err());
             let validate = |frame: &Frame| match refusal {
                 _ if !left_out.is_empty() && left_out.contains(&slot) => Err(SKIPPED.into()),
@@ -354,6 +377,7 @@ impl GroupState {
             rejected += u64::from(matches!(frame_outcome, FrameOutcome::Rejected(_)));
             self.frame_outcomes.push((id, hash, frame_outcome));
         }
+        // Run the fresh frames, and record which frames subscribers get.
         self.apply_fresh(index, &fresh);
         let releases = self.keep(index, &fresh);
         self.record_omissions(index, &fresh, &releases);
@@ -364,7 +388,8 @@ impl GroupState {
             self.frame_outcomes.iter().map(|(id, _, frame_outcome)| (*id, frame_outcome));
         let Self { protocol, epoch, log_time, .. } = *self;
         self.history.extend(protocol, epoch, index, log_time, frame_outcomes, &self.outcomes);
-        // Only the random session ids of frames make the hash differ between clusters.
+        // Derive the history id from the hash after the first batch with frames. Before that, all
+        // clusters have the same hash: only the random session ids of frames make it differ.
         if self.history_id.is_none()
             && !legacy::lacks_history_id(protocol)
             && !self.frame_outcomes.is_empty()
@@ -516,6 +541,8 @@ impl GroupState {
     /// Returns `None` if the subscriber may have seen frames that this history lacks, for example
     /// frames that a restore has discarded.
     pub(crate) fn place_of(&self, asked: Position) -> Option<Place> {
+        // A cursor is valid in the current epoch, or in the part of an earlier epoch that all nodes
+        // shared. The position up to which the program has last released frames stays valid too.
         let is_shared = |(epoch, end): &(u32, Index)| *epoch == asked.epoch && asked.index < *end;
         let is_known = asked.epoch == self.epoch
             || self.ended_epochs().iter().any(is_shared)
@@ -530,11 +557,14 @@ impl GroupState {
         Position { epoch: ended.map_or(self.epoch, |it| it.0), ..self.position_of(index, slot) }
     }
 
+    /// Returns the most recent earlier epochs, each with the index below which all nodes had the
+    /// same history.
     fn ended_epochs(&self) -> &[(u32, Index)] {
         self.began.as_ref().map_or(&[], |began| &began.ended)
     }
 
-    /// Returns whether the group has applied a batch that names its protocol version.
+    /// Returns whether the group has applied an encoded batch, which names its protocol version.
+    /// Log entries that the consensus engine writes for itself do not count.
     pub(crate) const fn has_batches(&self) -> bool {
         self.bytes > 0
     }

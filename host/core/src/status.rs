@@ -126,8 +126,8 @@ impl Status {
         self.timeouts += calls as u64;
     }
 
-    /// Reads the engine's proposer, and its status if that is due. Returns whether the proposer has
-    /// changed.
+    /// Reads from the consensus engine which node proposes the next batch, and returns whether that
+    /// has changed. Pushes an event to `events` if the engine's status names another leader.
     #[inline]
     pub(crate) fn refresh(
         &mut self,
@@ -137,6 +137,8 @@ impl Status {
     ) -> bool {
         let proposer = engine.proposer();
         let changed = proposer != self.proposer;
+        // `self.engine` caches the engine's full status. Read that again only if the proposer
+        // differs from the last call or from the cache, or after `STATUS_INTERVAL`.
         let reported = self.engine.proposer;
         self.is_stale = !changed && proposer == reported && now < self.read_at + STATUS_INTERVAL;
         if !self.is_stale {

@@ -3,6 +3,9 @@
 //! A subscriber receives the next chunk only after handling the previous one. The core therefore
 //! keeps only a cursor for a stalled subscriber. When it resumes, it is served from the recent
 //! batches in memory, from the log, or from the [frames in the checkpoint](crate::kept).
+//!
+//! A *chunk* is a list of frames for one subscriber. A *cursor* is the batch index and slot (number
+//! in the batch) of the last frame delivered. The slot `u32::MAX` stands for the end of a batch.
 
 pub(crate) mod output;
 mod retained;
@@ -215,6 +218,8 @@ impl Subscriptions {
         }
     }
 
+    /// Serves each subscriber that is ready for more frames. If its next batch is in memory, it
+    /// gets a chunk in `chunks`. Otherwise a disk read is requested in `fetches`.
     fn serve_once(
         &mut self,
         retained: &Retained<'_>,
@@ -225,11 +230,13 @@ impl Subscriptions {
         let first_recent = self.recent.front().map(|batch| batch.index);
         let (group, recent) = (self.group, &self.recent);
         for (id, subscriber) in &mut self.subscribers {
+            // The subscription began later than its cursor. Report that with an empty chunk.
             if subscriber.state == SubscriberState::Advanced {
                 subscriber.state = SubscriberState::Ready;
                 let reached = retained.state.position_at(subscriber.cursor);
                 chunks.push(Chunk { subscription: *id, frames: Vec::new(), reached });
             }
+            // Skip a subscriber that is busy, or has all applied frames.
             if !matches!(subscriber.state, SubscriberState::Ready | SubscriberState::Behind)
                 || subscriber.cursor >= (applied, u32::MAX)
             {
@@ -242,6 +249,8 @@ impl Subscriptions {
                 subscriber.cursor.0.max(1)
             };
             let Some(first) = first_recent.filter(|first| *first <= from) else {
+                // The batch is not in memory. Read the frames that the checkpoint keeps if the log
+                // has been trimmed past it, and read the log otherwise.
                 let was = std::mem::replace(&mut subscriber.state, SubscriberState::Fetching);
                 if was == SubscriberState::Behind
                     || from < retained.log.first() && retained.has_kept()
@@ -264,7 +273,8 @@ impl Subscriptions {
         }
     }
 
-    /// Gives a subscriber its next chunk from a read, or ends it if its frames are gone.
+    /// Handles the result of a disk read for subscriber `id`. Pushes its next chunk to `chunks`,
+    /// or adds it to `ended` if its frames are gone.
     ///
     /// # Errors
     ///
@@ -281,7 +291,8 @@ impl Subscriptions {
         assert_eq!(subscriber.state, SubscriberState::Fetching, "a fetch is in progress");
         subscriber.state = SubscriberState::Ready;
         let Position { epoch, index: applied, .. } = retained.state.position();
-        // The omitted slots of an entry are forgotten once the entry is trimmed.
+        // An entry that was trimmed during the read is unusable: the record of which of its frames
+        // are hidden from subscribers is gone.
         let is_retained = |(entry, _): &(Entry, _)| entry.index >= retained.log.first();
         let mut end = None;
         match fetched {
@@ -292,9 +303,11 @@ impl Subscriptions {
                     .map(|(index, batch)| (*index, &batch[..], retained.state.omitted(*index)));
                 chunks.extend(subscriber.take(id, self.group, epoch, batches));
             }
+            // The log starts beyond the state, so it has been reset for a snapshot.
             Fetched::Trimmed(first) if first > applied + 1 => {
                 subscriber.state = SubscriberState::AwaitingSnapshot;
             }
+            // The log lacks the frames, but the checkpoint may keep them. Read it next.
             Fetched::Entries(_) | Fetched::Trimmed(_) if retained.has_kept() => {
                 subscriber.state = SubscriberState::Behind;
             }
@@ -372,8 +385,8 @@ impl Subscriber {
         Some(Chunk { subscription: id, frames, reached })
     }
 
-    /// Returns a chunk with the `kept` frames that are in the subscriber's scope, and advances the
-    /// cursor to `reached`.
+    /// Returns a chunk with those of the `kept` frames, read from the checkpoint, that are in the
+    /// namespaces subscribed to. Advances the cursor to `reached`.
     fn take_kept(
         &mut self,
         id: SubscriptionId,
@@ -387,6 +400,7 @@ impl Subscriber {
         let frames = Vec::from_iter(kept.into_iter().map(accepted).filter(is_wanted));
         self.cursor = reached;
         planted!(LogResumesEarly, self.cursor = (reached.0, 0));
+        // An empty chunk needs no handling, so the subscriber stays ready.
         if !frames.is_empty() {
             self.state = SubscriberState::Handling;
         }

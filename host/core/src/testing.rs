@@ -65,10 +65,12 @@ pub(crate) const fn entry(index: Index, body: Body) -> Entry {
     Entry { index, tag: Tag::ZERO, head: Bytes::new(), body }
 }
 
-/// Returns a batch with frame 1, from a proposer with the given history.
+/// Returns a batch with the test frame `frame(1)`. Its head says that its proposer had the given
+/// `history` hash.
 pub(crate) fn batch(history: HistoryHash) -> Body {
     let head = BatchHead { log_time: LogTime::ZERO, witness: history };
     Body::Frames(BatchEncoder::default().encode(
+        // The newest version for a state machine that keeps no frames for subscribers.
         ProtocolVersion::newest_for(false),
         &head,
         None,

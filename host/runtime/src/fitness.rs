@@ -1,4 +1,5 @@
-//! Decides how a node reacts to full and slow disks, both its own and those of its peers.
+//! Decides how a node reacts to full and slow disks, both its own and those of its peers. A *round*
+//! is one pass of the node's event loop. A *flush* is an fsync of the log.
 //!
 //! A *shortage* is a lack of disk space. A *trouble* is any `DiskCondition` that a node reports to
 //! its peers. The policy turns these inputs into a `Verdict`:
@@ -42,17 +43,20 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Fitness {
     node: NodeId,
+    /// How long a flush may take before the disk counts as slow.
     pub(crate) stall_timeout: Duration,
     /// When the last round began, on the node's clock.
     round_at: Duration,
     /// How long the process has run, without pauses. All times below use this clock.
     pub(crate) now: Duration,
+    /// When the policy must run next.
     due_at: Duration,
     pub(crate) flushes: Flushes,
     /// The node's own lack of disk space, and when it began.
     shortage: Option<(Shortage, Duration)>,
     /// When the node stopped taking ordinary writes.
     full_since: Option<Duration>,
+    /// Until when the node still reports that it is out of space. See `SETTLE_TIME`.
     out_of_space_until: Duration,
     /// When each running snapshot install began, by group.
     installs: BTreeMap<usize, Duration>,
@@ -85,7 +89,8 @@ impl Fitness {
         }
     }
 
-    /// Advances [`now`](Self::now) by the time since the last round, unless that gap was a pause.
+    /// Advances [`now`](Self::now) by the time since the last round. A long gap is left out: the
+    /// process was paused, and that time must not count against the disk.
     #[inline]
     pub(crate) fn begin_round(&mut self, now: Duration) {
         let passed = now.saturating_sub(std::mem::replace(&mut self.round_at, now));
@@ -94,7 +99,8 @@ impl Fitness {
         }
     }
 
-    /// Returns whether the node takes no ordinary writes.
+    /// Returns whether the node delays or refuses ordinary writes for lack of disk space. Essential
+    /// writes, such as deletes, may still pass.
     pub(crate) fn is_full(&self) -> bool {
         self.verdict.writes != Shortage::None
     }
@@ -103,6 +109,8 @@ impl Fitness {
         self.shortage.map_or(Shortage::None, |(shortage, _)| shortage)
     }
 
+    /// Records the node's own shortage. A change makes the policy run at once. The start time stays
+    /// the same if only the severity changes.
     #[inline]
     pub(crate) fn set_shortage(&mut self, shortage: Shortage) {
         if shortage != self.shortage() {
@@ -112,17 +120,23 @@ impl Fitness {
         }
     }
 
+    /// Records that `group` has begun to install a snapshot.
     pub(crate) fn begin_install(&mut self, group: usize) {
         self.installs.insert(group, self.now);
     }
 
+    /// Records that `group` has finished installing a snapshot.
     pub(crate) fn end_install(&mut self, group: usize) {
         self.installs.remove(&group);
         self.snapshot_at = self.now;
     }
 
+    /// Records a disk problem that `peer` has reported, in place of its earlier report of that
+    /// kind.
     pub(crate) fn reported(&mut self, peer: NodeId, trouble: DiskCondition) {
         let is_known = self.reports.iter().any(|it| (it.0, it.1) == (peer, trouble));
+        // A new shortage may mean that this node must stop taking writes, so run the policy at
+        // once.
         if matches!(trouble, DiskCondition::Shortage(_)) && !is_known {
             self.due_at = self.now;
         }
@@ -142,6 +156,7 @@ impl Fitness {
         own.into_iter().flatten().chain(self.behind.iter().copied().map(DiskCondition::Behind))
     }
 
+    /// Returns whether it is time to run the policy.
     pub(crate) fn is_due(&self) -> bool {
         self.due_at <= self.now
     }
@@ -152,13 +167,15 @@ impl Fitness {
     /// a pause of the process.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let is_busy = self.verdict != Verdict::default() || self.flushes.needs_watching(self.now);
+        // Convert `due_at` from the clock without pauses to the node's clock.
         is_busy.then(|| self.round_at + self.due_at.saturating_sub(self.now))
     }
 
     /// Runs the policy, stores the new verdict, and returns the previous one.
     ///
-    /// `look` returns the peers that are alive, and the peers that this node sees lagging. It is
-    /// called only if some node has a disk problem.
+    /// `group` is the status of the first group, whose members count as the voters. `look` returns
+    /// the peers that are alive, and the peers that this node sees lagging. It is called only if
+    /// some node has a disk problem.
     pub(crate) fn judge(
         &mut self,
         group: &GroupStatus,
@@ -169,10 +186,10 @@ impl Fitness {
         self.reports.retain(|(.., at)| now < *at + REPORT_LIFETIME);
         // A report of lag does not count as a problem. Otherwise two leaders would keep triggering
         // each other's lag reports after all disks have recovered.
-        let is_troubled =
+        let is_problem =
             |(_, it, _): &(_, DiskCondition, _)| !matches!(it, DiskCondition::Behind(_));
         let is_troubled =
-            slow_log.is_some() || self.shortage.is_some() || self.reports.iter().any(is_troubled);
+            slow_log.is_some() || self.shortage.is_some() || self.reports.iter().any(is_problem);
         let heard;
         (heard, self.behind) = if is_troubled { look() } else { Default::default() };
         self.behind.retain(|peer| heard.contains(peer));
@@ -193,6 +210,7 @@ impl Fitness {
         });
         self.full_since =
             self.full_since.or(Some(now)).filter(|_| verdict.writes != Shortage::None);
+        // Keep reporting a lack of space for `SETTLE_TIME`, so that the status does not flap.
         if verdict.is_out_of_space {
             self.out_of_space_until = now + SETTLE_TIME;
         }
@@ -206,6 +224,7 @@ impl Fitness {
         for (from, trouble, _) in &self.reports {
             match *trouble {
                 DiskCondition::Behind(lagging) => peer.is_behind |= lagging == node,
+                // Any peer may report that `node` lags. All other reports describe their sender.
                 _ if *from != node => {}
                 DiskCondition::Shortage(shortage) => peer.shortage = shortage,
                 DiskCondition::Flushes(time) => peer.flush_time = time,

@@ -46,13 +46,15 @@ impl Offline<'_> {
         )
     }
 
-    /// Writes the inventory of a newly created data directory, so that `verify` can detect missing
-    /// files in it and in its copies. If this fails, the first start writes the inventory.
+    /// Writes the inventory of a newly created data directory: the list of what it must contain.
+    /// `verify` needs it to detect missing files in the directory and in its copies. If this fails,
+    /// the first start writes the inventory.
     pub(crate) fn record_inventory(&self) {
         let recorded = self.open(DataMode::Existing).and_then(|stores| {
             let Stores { directory, mut log, groups } = stores;
             log.close().map_err(corrupt)?;
             let checkpoints = groups.into_iter().map(|it| Arc::new(it.checkpoints)).collect();
+            // The scrubber, which checks the files of a running node, also maintains the inventory.
             Scrubber::new(&directory, log.reader(), checkpoints).record().map_err(corrupt)
         });
         if let Err(error) = recorded {

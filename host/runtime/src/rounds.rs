@@ -1,5 +1,5 @@
-//! The rounds of a node. A round handles the waiting commands, runs a turn of each affected core,
-//! and performs the resulting effects.
+//! The event loop of a node. A *round* is one pass: it handles the waiting commands, gives each
+//! affected group a *turn* to run its *core* (its logic, without I/O), and performs the effects.
 //!
 //! A round never waits for the network, and waits for the disk only to handle a mistake of the
 //! application. The inbox decides which thread runs a round.
@@ -127,6 +127,8 @@ impl Consumer<Command> for Rounds {
 }
 
 impl Rounds {
+    /// Runs one round with `commands`. Returns how many answers it has produced and when the next
+    /// round is due, or that the node has ended.
     fn run(&mut self, commands: &mut Vec<Command>) -> Round {
         let now = self.clock.now();
         self.check_freeze(now);
@@ -134,12 +136,17 @@ impl Rounds {
         for command in commands.drain(..) {
             self.handle(now, command);
         }
+        // In a node that runs without worker threads, the round also finishes the state machines'
+        // jobs and flushes the log.
         self.step_jobs(now);
         self.flush_stepped_log(now);
+        // Retry the reads of log entries that were corrupt.
         if !self.postponed.is_empty() {
             self.retry_fetches(now);
         }
         self.check_disk_space(now);
+        // React to full or slow disks, and then retry the `held` proposals, which wait for free
+        // space or for a busy state machine.
         if self.fitness.is_due() {
             self.check_fitness();
         }
@@ -154,11 +161,13 @@ impl Rounds {
         for _ in 0..self.schedule.due() {
             let group = self.schedule.pop().expect("only this loop takes groups");
             answers += self.turn(now, group);
+            // Groups that were added later must not exceed the first group's protocol version.
             if group == 0 {
                 self.added_groups.follow_first(&mut self.groups, &mut self.schedule);
             }
         }
         self.update_members(now);
+        // Wake the proposals that waited for a namespace to move between groups, if they may go on.
         self.parked.wake(now);
         match self.ended {
             Some(_) => Round::Last,

@@ -1,4 +1,5 @@
-//! Forwarding of frames to the proposer.
+//! Forwards frames (proposed writes) to the proposer, the node that makes the next batch. A
+//! *forward* is one packet of frames. The *pool* holds the frames that await a decision.
 //!
 //! ```text
 //!   sender:    pool -> stream of forwards -> proposer
@@ -61,12 +62,19 @@ pub(crate) const HELD_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 /// retransmits stalled frames much earlier.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Marks a forward in which no call is split, so that the proposer may move its small writes ahead.
-/// It takes the place of the history hash in the head. Release 0.1.5 ignores it.
+/// Marks a forward that has all frames of each client call in it. The frames of a call must keep
+/// their order, so only such a forward may overtake earlier ones at the proposer.
+///
+/// The marker goes in the history hash field of the batch head, which a forward does not need.
+/// Release 0.1.5 ignores it.
 const WHOLE_CALLS: [u8; 32] = [1; 32];
 
-/// Returns the head of a forwarded batch. `next_index` is the index that the sender applies next.
-/// The head never reaches the log, because the proposer encodes the frames again.
+/// Returns the head of a forwarded batch. The head never reaches the log, because the proposer
+/// encodes the frames again.
+///
+/// `next_index` is the index that the sender applies next. `has_whole_calls` says that no client
+/// call is split between this forward and another, so its small writes may overtake earlier
+/// forwards.
 const fn head(next_index: Index, has_whole_calls: bool) -> BatchHead {
     let history = if has_whole_calls { WHOLE_CALLS } else { [0; 32] };
     BatchHead { log_time: LogTime::ZERO, witness: HistoryHash { index: next_index, history } }
@@ -110,6 +118,9 @@ impl Forwarder {
 
     /// Forwards waiting frames to the proposer, if that is another node. Returns `true` if the
     /// proposer makes no progress with them.
+    ///
+    /// `demand` is the consensus engine's statement of which nodes may propose now. `tag`
+    /// identifies the cluster. Packets go to `sends`, and answers for refused calls to `completed`.
     pub(crate) fn send(
         &mut self,
         now: Now,
@@ -146,6 +157,7 @@ impl Forwarder {
             self.moved_at = now;
         }
         let is_stuck = self.outgoing.is_stuck(pool.oldest_forward(), has_moved, now);
+        // After a stall or a change of proposer, send all undecided frames again in a new stream.
         if is_stuck || self.outgoing.to().first() != to.first() {
             pool.take_back();
             // Send to the first node only. The others get copies if the stream stalls.
@@ -161,6 +173,8 @@ impl Forwarder {
         // Start the timeout of the forwards that were just sent.
         self.outgoing.is_stuck(pool.oldest_forward(), false, now);
         self.outgoing.set_bytes(pool.forwarded_bytes(), pool.share.rivals.groups);
+        // During a stall, send an empty forward. The proposer refuses it if it has missed an
+        // earlier one, which reveals the loss.
         let probe = self.outgoing.probe(now);
         if let Some((stream, number)) = probe {
             let (batch, within) = (
@@ -176,8 +190,9 @@ impl Forwarder {
         if let Some(stream) = copy_stream {
             self.send_copies(now, stream, &to[1..], pool, sends);
         }
-        // The proposer serves its groups in turn. Reports would let validators take it for a
-        // censor.
+        // While other groups send large writes, the proposer serves the groups one after another,
+        // so a delay is normal. If this node reported it, the validators could conclude that the
+        // proposer withholds frames.
         let is_excused = pool.share.rivals.groups > 0 && self.outgoing.is_in_time(now);
         let is_late = self.outgoing.take_report(now)
             || is_stuck
@@ -186,16 +201,21 @@ impl Forwarder {
         is_late && now >= self.moved_at + self.outgoing.patience
     }
 
+    /// Forwards idle (not yet sent) frames until the *window* is full, which is the limit on the
+    /// bytes that are forwarded but undecided.
     fn fill_window(&mut self, now: Now, pool: &mut Pool, sends: &mut Vec<Sent>) {
         while pool.has_idle() && self.outgoing.may_send(now) {
             let is_full = pool.forwarded_bytes() >= pool.pace.window_bytes().min(WINDOW_BYTES);
+            // On a slow link, small writes go first, even if the window is full.
             let mut frames = pool.take_passing(is_full);
             if frames.is_empty() && !is_full {
+                // The closure says that no frame must be dropped as harmful.
                 frames = pool.take_batch(Lane::Forwards, |_, _| false);
             }
             if frames.is_empty() {
                 break;
             }
+            // Frames have no deadline if no caller waits for them any more.
             let Some(deadline) = pool.deadline(&frames) else { continue };
             let batch = self.encoder.encode(
                 legacy::FIRST,
@@ -206,6 +226,7 @@ impl Forwarder {
             let is_fresh = pool.is_fresh_and_single(&frames);
             let (stream, number) = self.outgoing.next(pool.forward(frames), is_fresh);
             let within = deadline.saturating_sub(now);
+            // Time this forward, to estimate the speed of the link.
             pool.begin_sample(now);
             self.outgoing.set_timeout(within, now);
             let packet = Packet::Forward(Forward { stream, number, within, batch });
@@ -215,6 +236,9 @@ impl Forwarder {
 
     /// Sends copies of all outstanding frames to the other potential proposers, so that no single
     /// proposer can withhold them.
+    ///
+    /// `stream` is the id under which the copies are numbered, from 0. Forwards for which no caller
+    /// waits any more are left out.
     fn send_copies(
         &mut self,
         now: Now,
@@ -227,9 +251,10 @@ impl Forwarder {
         let mut number = 0;
         for frames in pool.open_forwards() {
             let Some(deadline) = pool.deadline(frames.iter().copied()) else { continue };
+            let has_whole_calls = false;
             let batch = self.encoder.encode(
                 legacy::FIRST,
-                &head(self.next_index, false),
+                &head(self.next_index, has_whole_calls),
                 None,
                 frames.into_iter().map(Pending::frame),
             );

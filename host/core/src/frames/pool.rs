@@ -1,4 +1,5 @@
-//! The pool of frames that await a decision.
+//! The pool of frames (proposed writes) that await a decision. A *call* is one client request with
+//! one or more frames.
 //!
 //! ```text
 //!   propose -> idle -> placed (in a batch that the engine drives) ----> delivered
@@ -57,15 +58,24 @@ const BATCHES_WITH_RETRIES: u8 = 64;
 /// Moves frames between the queues of the diagram above.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
+    /// The callers that wait for the decisions.
     waiters: Waiters,
+    /// The frames that are neither in a batch nor forwarded.
     idle: VecDeque<Pending>,
+    /// The undecided batches that this node has given to its consensus engine.
     placed: VecDeque<PlacedBatch>,
+    /// Frames that equal one in a placed batch. They wait for its decision instead of being
+    /// proposed.
     repeats: VecDeque<Pending>,
     /// Until this many further batches are placed, a caller that has timed out may try again.
     batches_with_retries: u8,
+    /// Fits the size of batches and forwards to the speed of the links.
     pub(crate) pace: Pace,
+    /// How long to wait for a decision before frames are forwarded again.
     pub(crate) patience: ResendTimeouts,
+    /// This group's share of the links, which all groups of the node use.
     pub(crate) share: Share,
+    /// The batch or forward that is being timed for `pace`.
     sample: Option<(Dispatch, Sample)>,
     /// The size of the last batch that was taken.
     taken_bytes: usize,
@@ -73,8 +83,9 @@ pub(crate) struct Pool {
     /// overtook it. No write may overtake that frame again, or it could starve.
     is_large_next: bool,
     forwards: Forwards,
+    /// Copies of other nodes' frames, held in case this node becomes the proposer.
     copies: Copies,
-    /// The newest batch or forward, until the meter takes it.
+    /// The newest batch or forward, until it is collected for the latency metrics.
     dispatch: Option<Dispatch>,
     /// Calls that the state machine has not checked yet, because it was busy in a job. The value is
     /// whether disk space was short when the call arrived. The frames of these calls must not be
@@ -259,22 +270,27 @@ impl Pool {
         self.copies.oldest_at()
     }
 
-    /// Takes the frames of the next batch, in proposal order except for [`turns`]. The batch is
-    /// empty if no frame is wanted, or if all must [wait for other groups](share).
+    /// Takes the frames of the next batch. They are in proposal order, except that small writes may
+    /// [overtake](turns) large ones. The batch is empty if no caller waits for any frame, or if all
+    /// frames must [leave the links to other groups](share).
     ///
-    /// `is_harmful` receives each frame and whether another node forwarded it. A harmful frame is
-    /// dropped along with its run.
+    /// `lane` says whether this node proposes the batch or forwards it. `is_harmful` receives each
+    /// frame and whether another node forwarded it. A harmful frame is dropped along with its
+    /// *run*, the frames that must be decided together with it.
     pub(crate) fn take_batch(
         &mut self,
         lane: Lane,
         is_harmful: impl FnMut(&Frame, bool) -> bool,
     ) -> Vec<Pending> {
+        // Count the idle frames that may leave now. There is no limit unless other groups have
+        // large writes on the links.
         let admitted = match self.share.rivals.bytes[lane as usize] {
             0 => usize::MAX,
             _ => self.share.admit((lane, self.undecided_bytes(lane)), &mut self.idle, &self.pace),
         };
-        let is_open = admitted == usize::MAX;
-        if is_open && self.pace.is_limited() && self.has_backlog() && !self.is_large_next {
+        let admits_all = admitted == usize::MAX;
+        // With a backlog on a slow link, small writes may take up to half of the batch.
+        if admits_all && self.pace.is_limited() && self.has_backlog() && !self.is_large_next {
             turns::promote_small(&mut self.idle, self.pace.bytes() / 2);
         }
         self.take_front(lane, admitted, is_harmful)
@@ -285,7 +301,10 @@ impl Pool {
     /// This applies only if large writes are queued, or the forwarding window `is_full`. The small
     /// writes could otherwise wait until the proposer has decided the whole backlog.
     pub(crate) fn take_passing(&mut self, is_full: bool) -> Vec<Pending> {
+        // A call with several frames counts as large too. `slot` numbers the frames of a call.
         let is_large = |it: &Pending| cost(it.frame()) >= SMALL_BYTES || it.waiter.slot > 0;
+        // Take nothing if the link is fast, if there is nothing to overtake, or if the undecided
+        // small forwards together are already large.
         if !self.pace.is_limited()
             || !is_full && !self.idle.iter().any(is_large)
             || self.forwards.bytes_below(SMALL_BYTES) >= SMALL_BYTES
@@ -296,14 +315,17 @@ impl Pool {
         self.take_front(Lane::Forwards, admitted, |_, _| false)
     }
 
-    /// Takes a batch from the first `admitted` idle frames.
+    /// Takes a batch from the first `admitted` idle frames, up to the size limits.
+    ///
+    /// It takes whole *runs*, which are frames that must be decided together. It drops a run if no
+    /// caller waits for it, or if `is_harmful` holds for one of its frames.
     fn take_front(
         &mut self,
         lane: Lane,
         mut admitted: usize,
         mut is_harmful: impl FnMut(&Frame, bool) -> bool,
     ) -> Vec<Pending> {
-        let full = self.pace.bytes();
+        let target_bytes = self.pace.bytes();
         self.is_large_next = false;
         let mut batch = Vec::new();
         // The first `chosen` idle frames belong to the batch. Frames are large, so they move last.
@@ -315,12 +337,14 @@ impl Pool {
             let rest = || (chosen + 1..chosen + length).map(|position| &self.idle[position]);
             let cost = cost(next.frame()) + rest().map(|it| cost(it.frame())).sum::<usize>();
             let frames = batch.len() + chosen;
-            if bytes >= full
+            if bytes >= target_bytes
                 || frames + length > BATCH_FRAMES_MAX
                 || runs + signed > BATCH_RUNS_MAX
                 || (frames > 0 && bytes + cost > BATCH_BYTES_MAX)
             {
-                self.is_large_next = bytes <= full / 2;
+                // If the batch ends at most half full, the next run is too large to share it, and
+                // must not be overtaken again.
+                self.is_large_next = bytes <= target_bytes / 2;
                 break;
             }
             let is_wanted = |it: &Pending| self.waiters.is_wanted(it);
@@ -330,6 +354,7 @@ impl Pool {
             {
                 (chosen, bytes, runs) = (chosen + length, bytes + cost, runs + signed);
             } else {
+                // Move the chosen frames out, which brings this run to the front, and drop it.
                 batch.extend(self.idle.drain(..std::mem::take(&mut chosen)));
                 self.idle.drain(..length).for_each(|pending| self.waiters.forget(&pending));
             }

@@ -179,11 +179,17 @@ impl Integrity {
         }
     }
 
-    /// Stops the replica, because its history differs from the recorded one.
+    /// Stops the replica, because its history hash (the running hash of all outcomes) differs from
+    /// the one that the log records. `cause` describes the difference.
     pub(super) fn diverged(&mut self, cause: String, Replica { state, status, .. }: Replica<'_>) {
+        // A node with peers also stores a note of the difference, so that it does not serve this
+        // state after a restart.
         if self.keeps_notes && status.has_others() {
             return self.step_aside(state.applied(), self.with_consequences(&cause, state));
         }
+        // A single node has no peer to repair from. If the replay has found where the outcomes
+        // first differ, advise the operator to run the earlier build, or to accept the new
+        // outcomes.
         let way_out = state.departure.first.as_ref().filter(|_| status.is_alone()).map(|other| {
             let (id, consequences) = (other.id(), OtherOutcomes::CONSEQUENCES);
             format!(

@@ -1,4 +1,6 @@
 //! Rebuilds the state from before a batch that has panicked, out of the checkpoint and the log.
+//!
+//! A panic may leave the state half changed. This *rewind* lets the group go on without a restart.
 
 use std::fmt;
 use std::ops::Range;
@@ -39,21 +41,29 @@ pub(crate) enum RewindError {
     Log(#[from] LogError),
     #[error(transparent)]
     Apply(#[from] ApplyError),
+    /// The log lacks entries between the checkpoint and the batch that has panicked.
     #[error("the log has a gap")]
     Gap,
+    /// The replay has ended with another history hash than the first run of the same batches.
     #[error("the log gives another history the second time")]
     OtherHistory,
 }
 
 impl Rewind {
+    /// Restores the checkpoint into `state`, replays the log up to the last batch before the panic,
+    /// and checks that the history hash is the same as before.
+    ///
+    /// If the state machine has a database, the replayed batches are committed to it with `stamp`.
     pub(crate) fn run(self, state: &mut GroupState, stamp: Stamp) -> Result<(), RewindError> {
         let Self { mut checkpoint, mut read, recent, target: (target, mark) } = self;
+        // Reopening a database discards its uncommitted writes. Its last commit is the checkpoint.
         if state.has_database() {
             planted!(RewindKeepsWrites, state.database().commit(&[])?);
             checkpoint = last_commit(state.database().reopen()?)?;
         }
         let restored = match &mut checkpoint {
             Some(checkpoint) => state.restore(checkpoint.stored()).map(drop),
+            // Without a checkpoint, start from the state before the first batch.
             None => state.restore_origin(),
         };
         restored?;
@@ -63,6 +73,7 @@ impl Rewind {
             let mut entries = entries.into_iter().filter(|entry| entry.index > from);
             entries.try_for_each(|entry| Unanswered::apply(&entry, &mut decoder, state).map(drop))
         };
+        // Replay the stored log, and then the `recent` entries, which may not be on disk yet.
         while state.applied() + 1 < end_of_log {
             let entries = Some(read(state.applied() + 1..end_of_log)?).filter(|it| !it.is_empty());
             apply(state, entries.ok_or(RewindError::Gap)?)?;

@@ -1,4 +1,5 @@
-//! A page: consecutive kept frames, stored as one key-value pair of a checkpoint.
+//! A page: consecutive frames that are kept for subscribers, stored as one key-value pair of a
+//! checkpoint. A frame's *place* is the index of its batch and its *slot*, or number in the batch.
 //!
 //! ```text
 //!   key:    'f', index (8), slot (4)                 of the last frame, big-endian
@@ -10,7 +11,8 @@ use quorate_driver_api::msgpack;
 use quorate_replicator::Frame;
 use quorate_storage::Index;
 
-/// The index and slot of a frame. Indexes continue across epochs.
+/// The batch index and slot of a frame. Unlike a position, it has no epoch: indexes continue across
+/// driver switches and restores, so a place is unique.
 pub(crate) type Place = (Index, u32);
 
 /// A frame with its index and slot.
@@ -23,11 +25,14 @@ pub(crate) const PAGE_KEY: u8 = b'f';
 /// file. It must not change, because all nodes must split their pages alike.
 const PAGE_BYTES: usize = 65_000;
 
-/// The MessagePack header of an array with one element. The count is rewritten as the page grows.
+/// The MessagePack header of an array with one element: the tag `0xdd` (array 32), and a big-endian
+/// count. The count is rewritten as the page grows.
 const HEAD: [u8; 5] = [0xdd, 0, 0, 0, 1];
 
+/// The size of the CRC-32 at the end of a page.
 const SUM_BYTES: usize = 4;
 
+/// Returns the key of the page whose last frame has this place. Keys sort like places.
 pub(super) fn key((index, slot): Place) -> Vec<u8> {
     [&[PAGE_KEY][..], &index.to_be_bytes(), &slot.to_be_bytes()].concat()
 }
@@ -46,7 +51,9 @@ pub(super) fn decode(value: &[u8]) -> Option<Vec<KeptFrame>> {
 
 /// The newest page, which has at least one frame.
 pub(super) struct OpenPage {
+    /// The place of the last frame.
     last: Place,
+    /// The encoded array of frames, without the CRC.
     body: Vec<u8>,
 }
 
@@ -63,8 +70,10 @@ impl OpenPage {
         Self { last: place, body }
     }
 
-    /// Reopens a stored page for appending. It skips the CRC, because the digests of the checkpoint
-    /// already cover the page.
+    /// Reopens the stored page `value`, whose last frame is at `last`, for appending. Returns
+    /// `None` if it is too short to have a frame.
+    ///
+    /// The CRC is not checked, because the checkpoint's own hashes already cover the page.
     pub(super) fn reopen(last: Place, value: &[u8]) -> Option<Self> {
         let (body, _) = value.split_last_chunk::<SUM_BYTES>()?;
         (body.len() > HEAD.len()).then(|| Self { last, body: body.to_vec() })
@@ -74,6 +83,7 @@ impl OpenPage {
         self.last
     }
 
+    /// Returns the stored size of the page, with its CRC.
     pub(super) const fn bytes(&self) -> u64 {
         (self.body.len() + SUM_BYTES) as u64
     }
@@ -85,12 +95,15 @@ impl OpenPage {
         append(&mut self.body, place, frame);
         self.last = place;
         if self.body.len() <= PAGE_BYTES {
+            // Increment the element count, which follows the array's one-byte tag.
             let count = self.body[1..].first_chunk_mut().expect("a page has a head");
             *count = (u32::from_be_bytes(*count) + 1).to_be_bytes();
             return None;
         }
         let full = sealed(&self.body[..end]);
+        // Replace the earlier frames with a new header, so that only the new frame remains.
         self.body.splice(..end, HEAD);
+        // Free the excess capacity that a very large frame may have left.
         self.body.shrink_to(2 * PAGE_BYTES);
         Some(full)
     }
@@ -101,17 +114,19 @@ impl OpenPage {
     }
 }
 
+/// Encodes a frame with its place at the end of `body`. The caller updates the element count.
 fn append(body: &mut Vec<u8>, (index, slot): Place, frame: &Frame) {
     if frame.shard.address().is_none() {
         return msgpack::append(body, &(index, slot, frame));
     }
-    // Only the proposing node has the address in the shard key, because batches omit it. Clear it,
-    // so that all nodes store the same bytes.
+    // The address names the group to which the caller has sent the frame. Batches omit it, so only
+    // the proposing node has it. Clear it, so that all nodes store the same bytes.
     let mut frame = frame.clone();
     frame.shard.clear_address();
     msgpack::append(body, &(index, slot, frame));
 }
 
+/// Returns `body` with its CRC-32 appended.
 fn sealed(body: &[u8]) -> Bytes {
     [body, &crc32fast::hash(body).to_be_bytes()].concat().into()
 }

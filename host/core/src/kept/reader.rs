@@ -1,4 +1,8 @@
-//! Reads kept frames from a stored checkpoint, on a thread of the shell.
+//! Reads kept frames from a stored checkpoint. This blocks on the disk.
+//!
+//! *Kept frames* are accepted writes that a checkpoint stores, in pages, for subscribers that lag
+//! behind the log. A frame's *place* is its batch index and its slot (number) in that batch. A
+//! *pin* is a view of a checkpoint that stays unchanged while newer ones are written.
 
 use std::ops::Bound;
 
@@ -47,9 +51,14 @@ pub(crate) fn read_kept(
     }
 }
 
+/// Reads the frames after the place `after` from one pinned checkpoint. It stops after the page
+/// that reaches `bytes_max`, or at as many frames as fit in one batch.
 fn read(pin: &Pin, after: Place, bytes_max: usize) -> Result<KeptRead, KeptReadError> {
+    // Reads one key-value pair of any size from the node's own (not the state machine's) table.
     let first_pair = |from| pin.read_host(from, 1, usize::MAX).map(|mut pairs| pairs.pop());
     let checkpoint = pin.meta().index;
+    // Find the place after which the checkpoint has every frame. Without a marker it keeps no
+    // frames, and so suffices only for a subscriber that has its last accepted frame.
     let kept_after = match first_pair(Bound::Included(&[MARKER_KEY][..]))? {
         Some((key, value)) if key == [MARKER_KEY][..] => Marker::decode(&value)?.after,
         _ => checkpoint_accepted(&pin.meta().position)?,
@@ -58,9 +67,13 @@ fn read(pin: &Pin, after: Place, bytes_max: usize) -> Result<KeptRead, KeptReadE
         return Ok(KeptRead { checkpoint, next: None });
     }
     let (mut frames, mut bytes, mut key) = (Vec::new(), 0, page::key(after));
+    // A page's key names its last frame, so the next greater key is the next page with unread
+    // frames.
     let reached = loop {
         let pair = pin.read_host(Bound::Excluded(&key), 1, usize::MAX)?.pop();
         let Some((next, value)) = pair.filter(|(key, _)| page::last_of(key).is_some()) else {
+            // No page is left. The slot `u32::MAX` puts the cursor after the checkpoint's last
+            // batch.
             let end = (checkpoint, u32::MAX);
             planted!(KeptEndsLate, end = (checkpoint + 1, u32::MAX));
             break end;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_driver_api::{Now, ProtocolVersion};
 use quorate_replicator::NodeId;
 
-/// How often a held leader tries to transfer the leadership.
+/// How often a held leader tries to transfer the leadership to a member that can propose.
 const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why a node is held.
@@ -49,21 +49,28 @@ impl fmt::Display for Cause {
     }
 }
 
-/// What a hold needs to know about the group.
+/// The facts about the group that decide which members can hold this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Group {
+    /// Whether the group has applied any log entry, and so is not new.
     pub(super) has_batches: bool,
+    /// Whether the driver tolerates Byzantine members, which may announce a false version.
     pub(super) may_members_lie: bool,
 }
 
+/// Tracks the protocol versions that the peers support, and whether they hold this node.
 #[derive(Debug)]
 pub(crate) struct Hold {
-    /// The oldest version that this node proposes.
+    /// This node's minimum protocol version: it proposes no batch in an older one.
     pub(super) oldest: ProtocolVersion,
-    /// The newest version that each peer has announced, or `None` if it has announced nothing.
-    /// Lists the connected peers, and the disconnected ones that are too old.
+    /// The newest version that each peer has announced, or `None` if it has announced nothing. It
+    /// is a plain number, because this build may not know that version. Lists the connected peers,
+    /// and the disconnected ones that are too old.
     peers: BTreeMap<NodeId, Option<u8>>,
+    /// Why this node is held, or `None` if it may propose.
     pub(super) cause: Option<Cause>,
+    /// The time of the next attempt to transfer the leadership. `None` unless this node is a held
+    /// leader.
     hand_over_at: Option<Now>,
 }
 
@@ -77,16 +84,19 @@ impl Hold {
         self.cause
     }
 
-    /// Returns whether [`successors`](Self::successors) has anything to do.
+    /// Returns whether [`successors`](Self::successors) must be called: the node is held, or the
+    /// timer of an earlier hold still has to be cleared.
     #[inline]
     pub(crate) const fn is_active(&self) -> bool {
         self.cause.is_some() || self.hand_over_at.is_some()
     }
 
+    /// Records the newest protocol version that `node` supports.
     pub(super) fn announced(&mut self, node: NodeId, supported: u8) {
         self.peers.insert(node, Some(supported));
     }
 
+    /// Records that `node` has connected. It counts as silent until it announces a version.
     pub(super) fn peer_up(&mut self, node: NodeId) {
         self.peers.entry(node).or_default();
     }
@@ -99,12 +109,14 @@ impl Hold {
         }
     }
 
+    /// Returns whether a peer's newest version is below this node's minimum. Returns `false` for
+    /// `None`, a peer that has announced nothing.
     fn is_old(&self, supported: Option<u8>) -> bool {
         supported.is_some_and(|it| it < self.oldest.number())
     }
 
     /// Returns a cause for each member that holds this node. Call it only while the group's version
-    /// is below `oldest`.
+    /// is below this node's minimum, `self.oldest`.
     pub(super) fn causes(
         &self,
         members: BTreeSet<NodeId>,
@@ -113,6 +125,7 @@ impl Hold {
         // Before the first batch, a Byzantine member must not block the cluster by claiming an old
         // version. A new cluster does not wait for silent members either.
         let believes_peers = group.has_batches || !group.may_members_lie;
+        // The `?` skips members that are not listed, because they are not connected.
         members.into_iter().filter_map(move |node| match *self.peers.get(&node)? {
             it @ Some(version) => (believes_peers && self.is_old(it)).then_some(Cause::Old(
                 node,
@@ -123,7 +136,10 @@ impl Hold {
         })
     }
 
-    /// Returns the members to which a held leader should now offer the leadership.
+    /// Returns the members to which a held leader should now offer the leadership: those whose
+    /// build is too old or has announced no version, because they still propose in the old format.
+    ///
+    /// `leads` says whether this node is the leader. The result is empty between two attempts.
     pub(crate) fn successors(&mut self, now: Now, leads: bool) -> Vec<NodeId> {
         if !leads || self.cause.is_none() {
             self.hand_over_at = None;

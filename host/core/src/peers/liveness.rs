@@ -23,7 +23,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// which are not authenticated.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A peer that has always been punctual is overdue after this long without a message.
+/// A peer that has always been punctual is overdue after two heartbeat intervals without a message.
 const OVERDUE_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
 
 /// The overdue timeout grows by this multiple of the peer's longest recent heartbeat delay.
@@ -37,29 +37,36 @@ const DELAY_DECAY: u32 = 1024;
 /// known yet.
 const LEARNING_TIME: Duration = Duration::from_secs(2);
 
+/// What this node knows about the liveness of one peer.
 #[derive(Debug, Default)]
 struct Peer {
+    /// When the peer's last message arrived.
     heard_at: Now,
-    /// `None` while the peer is considered down.
+    /// When the peer was first heard after being down. `None` while it is considered down.
     alive_since: Option<Now>,
     /// The longest recent delay of its heartbeats, or of this node in checking them.
     delay: Duration,
+    /// Whether the groups have been told that the peer may be dead.
     silence: Silence,
 }
 
 /// What this node has reported to its groups about a peer since the peer's last message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Silence {
+    /// Nothing has been reported. Each message from the peer returns to this state.
     #[default]
     Unreported,
+    /// The peer has been reported as overdue.
     Overdue,
-    /// The transport has hinted that the process has died.
+    /// The peer's process has probably ended: the transport has seen a sign such as a closed port.
     Ended,
 }
 
 impl Peer {
-    /// Returns when the peer becomes overdue. Returns `None` if it is down, too new, already
-    /// reported, or would time out first.
+    /// Returns when the peer becomes overdue if it stays silent.
+    ///
+    /// Returns `None` if it is down, is too new for its usual delays to be known, has already been
+    /// reported, or would count as down before it is overdue.
     fn overdue_at(&self) -> Option<Now> {
         let patience = OVERDUE_AFTER + DELAY_FACTOR * self.delay;
         let is_known = self.alive_since? + LEARNING_TIME <= self.heard_at;
@@ -87,10 +94,12 @@ impl Liveness {
     pub fn heard(&mut self, node: NodeId, now: Now) -> bool {
         let peer = self.peers.entry(node).or_default();
         let has_returned = peer.alive_since.is_none();
-        // The gap after a peer's restart is not a delay of the link, so it is not recorded.
+        // Record how late this message is for a heartbeat. If the peer was down, or its process had
+        // ended, the gap is not a delay of the link, so it is not recorded.
         if !has_returned && peer.silence != Silence::Ended {
             peer.delay = peer.delay.max(now.saturating_sub(peer.heard_at + HEARTBEAT_INTERVAL));
         }
+        // The silence is over, so the next one must be reported again.
         (peer.heard_at, peer.silence) = (now, Silence::Unreported);
         peer.alive_since.get_or_insert(now);
         has_returned
@@ -101,7 +110,10 @@ impl Liveness {
         self.peers.get(&node).is_some_and(|peer| peer.alive_since.is_some())
     }
 
-    /// Returns whether a hint that `node` has died should reach the groups, and counts it if so.
+    /// Returns whether the transport's hint that `node` has died, such as a closed port, should
+    /// reach the groups. If so, records the hint.
+    ///
+    /// Hints are not authenticated, so at most one per `HINT_INTERVAL` passes for each live peer.
     pub fn admits_hint(&mut self, node: NodeId, now: Now) -> bool {
         let admits = self.is_alive(node)
             && self.hinted_at.get(&node).is_none_or(|at| now >= *at + HINT_INTERVAL);
@@ -117,30 +129,33 @@ impl Liveness {
         self.peers.values().filter_map(Peer::overdue_at).min()
     }
 
-    /// Returns a peer that has newly become overdue.
+    /// Returns a peer that has newly become overdue, and marks it so that it is returned only once.
     pub fn take_overdue(&mut self, now: Now) -> Option<NodeId> {
         self.peers.iter_mut().find_map(|(node, peer)| {
             // If this check runs late, this node was stalled, and the peer's message may still be
             // unread. Count the lateness as a delay, which extends the timeout.
             peer.delay = peer.delay.max(now.checked_sub(peer.overdue_at()?)?);
+            // Check again, with the timeout that the line above may have extended.
             peer.overdue_at().filter(|at| *at <= now)?;
             peer.silence = Silence::Overdue;
             Some(*node)
         })
     }
 
-    /// Returns whether a heartbeat is due, and the nodes that have newly timed out.
+    /// Returns whether this node must send a heartbeat, and the peers that newly count as down.
     pub fn tick(&mut self, now: Now) -> (bool, Vec<NodeId>) {
         if now < self.heartbeat_at {
             return (false, Vec::new());
         }
-        // A process that does not run hears nothing, and its peers may have been paused with it.
+        // A tick that is a whole interval late means that this process was paused, and could not
+        // hear its peers. The pause therefore counts as a delay, and not as their silence.
         let paused = Some(now - self.heartbeat_at).filter(|late| *late >= HEARTBEAT_INTERVAL);
         self.heartbeat_at = now + HEARTBEAT_INTERVAL;
         let mut gone = Vec::new();
         for (node, peer) in &mut self.peers {
             peer.heard_at = now.min(peer.heard_at + paused.unwrap_or_default());
             peer.delay = peer.delay.max(paused.unwrap_or_default()).min(PEER_TIMEOUT);
+            // Let old delays fade, so that the overdue timeout shrinks again.
             peer.delay -= peer.delay / DELAY_DECAY;
             if peer.alive_since.take_if(|_| now >= peer.heard_at + PEER_TIMEOUT).is_some() {
                 gone.push(*node);

@@ -45,10 +45,13 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause between the announcements of an idle node.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(600);
 
+/// One node's part in agreeing on the protocol version of a group. Members *announce* to each other
+/// which versions they support and accept.
 #[derive(Debug)]
 pub(crate) struct Upgrade {
     node: NodeId,
-    /// See [`CoreConfig::protocol_max`](crate::CoreConfig::protocol_max).
+    /// The newest version that this node supports. See
+    /// [`CoreConfig::protocol_max`](crate::CoreConfig::protocol_max).
     supported: ProtocolVersion,
     /// The configured minimum version,
     /// [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min). A new group may start with a
@@ -56,8 +59,11 @@ pub(crate) struct Upgrade {
     usual_oldest: ProtocolVersion,
     /// The newest version that any member can support with this group's state machine.
     newest: ProtocolVersion,
+    /// The minimum version now in force, and whether an older member keeps this node from
+    /// proposing.
     pub(crate) hold: Hold,
-    /// This node proposes no rise beyond this version.
+    /// This node proposes no rise beyond this version. For a group that was added to the cluster
+    /// later, it is the version of the first group.
     pub(crate) limit: ProtocolVersion,
     /// For each member, the highest support and the latest acceptance that it has announced.
     announced: BTreeMap<NodeId, Announcement>,
@@ -65,6 +71,7 @@ pub(crate) struct Upgrade {
     repeat_at: Now,
     /// When an idle node checks whether to repeat it.
     idle_check_at: Option<Now>,
+    /// The growing pauses between those checks.
     idle_pauses: Backoff,
     /// Whether a peer has connected since the last announcement.
     has_new_peer: bool,
@@ -89,10 +96,14 @@ impl Upgrade {
         }
     }
 
-    /// Limits the versions to those that the group's state machine uses. A new group that
-    /// `keeps_frames` starts at the newest supported version, so that it keeps its first frames.
+    /// Limits the versions to those that the group's state machine uses.
     ///
-    /// `may_be_new` is false if the node has stored a batch from a version that keeps no frames.
+    /// `keeps_frames` says whether the state machine wants checkpoints to keep frames for
+    /// subscribers. Older versions cannot do that, so such a group starts at the newest supported
+    /// version if it is new. It would otherwise lose its first frames.
+    ///
+    /// `may_be_new` is false if the node has applied a batch, has lost its state, or has stored a
+    /// batch from a version that keeps no frames.
     pub(crate) fn fit(&mut self, keeps_frames: bool, may_be_new: bool) {
         self.newest = ProtocolVersion::newest_for(keeps_frames);
         self.supported = self.supported.min(self.newest);
@@ -105,20 +116,27 @@ impl Upgrade {
     /// old.
     #[inline]
     pub(crate) fn review(&mut self, state: &GroupState, engine: &EngineLoop) {
+        // A new group may have a raised minimum version (see `fit`). Return to the configured
+        // minimum after the first batch, or if `limit`, the first group's version, rules the raised
+        // one out.
         if state.has_batches() || self.limit < self.hold.oldest {
             self.hold.oldest = self.usual_oldest;
         }
         self.hold.cause = if state.protocol() >= self.hold.oldest {
             None
         } else {
+            // Unlike `state.has_batches()`, this also counts log entries without frames.
             let (has_batches, may_members_lie) = (state.applied() > 0, engine.may_members_lie);
             let group = Group { has_batches, may_members_lie };
             let member = self.hold.causes(members(engine.get()), group).next();
+            // Even if no member is too old, an added group must wait until the first group has
+            // reached the minimum version.
             member.or_else(|| (self.limit < self.hold.oldest).then_some(Cause::FirstGroup))
         };
     }
 
-    /// Raises `agreed` to the oldest version that this node proposes, unless the node is held.
+    /// Raises the version that the members have `agreed` on to this node's minimum version, unless
+    /// the node is *held*: kept from proposing because a member's build is too old.
     fn at_least_oldest(&self, agreed: ProtocolVersion) -> ProtocolVersion {
         if self.hold.cause.is_some() { agreed } else { agreed.max(self.hold.oldest) }
     }

@@ -1,4 +1,4 @@
-//! The state of a group without an engine, which applies stored batches.
+//! The state of a group without a consensus engine. It replays stored batches for offline commands.
 
 use quorate_driver_api::{BatchDecoder, DecodedBatch, HistoryHash, ProtocolVersion, StateHash};
 use quorate_replicator::application::Application;
@@ -33,12 +33,16 @@ pub struct ReplayReplica {
 #[error(transparent)]
 pub struct AdvanceError(Cause);
 
+/// The private detail of an `AdvanceError`.
 #[derive(Debug, thiserror::Error)]
 enum Cause {
+    /// The entry does not directly follow the last applied index, `after`.
     #[error("the log after index {after} is missing")]
     Gap { after: Index },
+    /// The state machine has panicked in batch `index`.
     #[error("{}", panic_at(*index, &source.message))]
     Panicked { index: Index, source: CaughtPanic },
+    /// The batch is unreadable or unsupported, or this build cannot reproduce its outcomes.
     #[error(transparent)]
     NotApplied(ApplyError),
 }
@@ -90,8 +94,9 @@ impl ReplayReplica {
         Some(self.state.application()?)
     }
 
-    /// Sets which commands this build may replay, and which results of the previous build it
-    /// adopts. Call this before the first batch.
+    /// Sets how to replay a log that another build of the program may have written: which commands
+    /// this build may run again, and which recorded values replace the ones that it computes. Call
+    /// this before the first batch.
     pub fn set_past(&mut self, past: Past) {
         self.state.recorder.past = Some(past);
     }

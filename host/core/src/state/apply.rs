@@ -1,4 +1,7 @@
 //! Applies a decided batch to the group state, and answers the callers that wait for its frames.
+//!
+//! A *step* is one call of the application's code, such as a command. A node's *history* is the
+//! running hash of all outcomes, which must be equal on all nodes.
 
 use bytes::Bytes;
 use quorate_driver_api::{
@@ -36,12 +39,15 @@ pub(crate) enum ApplyError {
          start and close that program"
     )]
     Unsupported { index: Index, reason: String },
+    /// The replay would run `steps` again with changed code, although clients have seen their
+    /// results, and no record of those results exists.
     #[error(
         "another build has acknowledged {steps}, and its results are in no checkpoint, nor in the \
          file RESULTS; {}",
         Past::ADVICE
     )]
     OtherBuild { steps: String },
+    /// The application's database has failed to commit the batch.
     #[error(transparent)]
     NotCommitted(DatabaseError),
     /// The application cannot load the values that the previous build has recorded.
@@ -103,7 +109,8 @@ pub(crate) struct Unanswered {
 }
 
 impl Unanswered {
-    /// Like [`apply`], on a thread that has no pool. Does not commit.
+    /// Like [`apply`], on a thread that cannot reach the waiting callers. The result has the
+    /// decisions, so that the callers can be answered later. Does not commit to a database.
     pub(crate) fn apply(
         entry: &Entry,
         decoder: &mut BatchDecoder,
@@ -196,13 +203,16 @@ pub(crate) fn apply(
     Ok(Applied { is_remote, results, ..Applied::new(applied, before, state, replies) })
 }
 
-/// Decodes and applies an entry. After an error, the state is unchanged.
+/// Decodes and applies an entry. `decoded` is its batch, if the caller has already decoded it.
+/// After an error, the state is unchanged.
 fn apply_encoded(
     (entry, decoded): (&Entry, Option<DecodedBatch>),
     decoder: &mut BatchDecoder,
     state: &mut GroupState,
 ) -> Result<AppliedBatch, ApplyError> {
     let Body::Frames(bytes) = &entry.body else {
+        // An entry without frames only takes up its index. Time never goes back, so `ZERO` leaves
+        // the replicated clock as it is.
         return Ok(state.apply(entry.index, LogTime::ZERO, std::iter::empty()));
     };
     let batch = decoded.map_or_else(|| decoder.decode(bytes), Ok);

@@ -1,5 +1,9 @@
 //! The part of applying a batch that [keeps](crate::kept) its frames for subscribers, and deletes
 //! the kept frames that the program has released.
+//!
+//! *Kept frames* are accepted writes that checkpoints store for subscribers that lag behind the
+//! log. A *release* is a frame that deletes them up to a position. A *slot* is a frame's number in
+//! its batch.
 
 use quorate_replicator::{BatchFrame, Frame, Position};
 use quorate_storage::Index;
@@ -53,15 +57,19 @@ impl GroupState {
         }
     }
 
-    /// Checks that this history contains a position that is to be released.
+    /// Checks that a release may name `position`: it is in this group, has been applied, and is not
+    /// in a part of the history that a restore has discarded.
     pub(crate) fn check_release(&self, position: Position) -> Result<(), ReleaseRefusal> {
         let is_reached = position.group == self.group && position.index <= self.applied();
         let place = self.place_of(position).filter(|_| is_reached);
         place.map(drop).ok_or(ReleaseRefusal::Unknown(position))
     }
 
-    /// Keeps the frames of the batch that was just applied, except those that the state machine has
-    /// voided. Executes the releases among them, and returns the slots of those releases.
+    /// Keeps the accepted (`fresh`) frames of the batch that was just applied, and executes the
+    /// releases among them. Returns the slots of those releases.
+    ///
+    /// It does not keep frames that the state machine has *voided*, that is, hidden from
+    /// subscribers.
     #[inline]
     pub(super) fn keep(&mut self, index: Index, fresh: &[BatchFrame]) -> Vec<u32> {
         let mut releases = Vec::new();
@@ -72,6 +80,7 @@ impl GroupState {
                     kept.release(position);
                     releases.push(*slot);
                 }
+                // `voids` has indexes into `fresh`, not slots.
                 None if self.outcomes.voids().binary_search(&number).is_ok() => {}
                 None => kept.push((index, *slot), frame),
             }

@@ -35,6 +35,9 @@ impl GroupState {
 
     /// Decodes the batch of `entry` early, if the state machine wants to inspect each batch in
     /// [`reserve`](Self::reserve).
+    ///
+    /// Returns `None` otherwise, and for an entry without a readable batch. Applying the entry
+    /// reports an unreadable one.
     #[inline]
     pub(crate) fn preview(
         &self,
@@ -45,8 +48,8 @@ impl GroupState {
         self.machine.has_slow_batches().then(|| decoder.decode(bytes))?.ok()
     }
 
-    /// Returns a guard if the batch may be so slow that it needs its own thread. See
-    /// [`StateMachine::reserve`].
+    /// Returns `Some` if the batch may be so slow that it needs its own thread. The job that
+    /// applies the batch holds the returned guard. See [`StateMachine::reserve`].
     pub(crate) fn reserve(&self, batch: &DecodedBatch) -> Option<Box<dyn Debug + Send>> {
         self.machine.reserve(&batch.frames, batch.head.log_time)
     }

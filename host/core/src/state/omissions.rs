@@ -22,8 +22,10 @@ pub(crate) fn is_void(omitted: &[u32], slot: u32) -> bool {
 }
 
 impl GroupState {
-    /// Records which slots of the batch just applied are hidden from subscribers. `releases` lists
-    /// the slots of release frames, which are marked void.
+    /// Records which slots (frame numbers) of the batch just applied are hidden from subscribers.
+    ///
+    /// `fresh` has the accepted frames. `releases` has the slots of the frames that delete stored
+    /// frames. Those are marked *void*: accepted, but hidden.
     pub(super) fn record_omissions(
         &mut self,
         index: Index,
@@ -31,6 +33,7 @@ impl GroupState {
         releases: &[u32],
     ) {
         planted!(SkipsForgotten, return);
+        // Most batches hide nothing, and get no entry.
         if fresh.len() == self.frame_outcomes.len()
             && self.outcomes.voids().is_empty()
             && releases.is_empty()

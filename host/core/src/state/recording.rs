@@ -1,5 +1,9 @@
 //! After each batch, adopts the [results](super::results) of the previous build, or collects the
 //! results of this build.
+//!
+//! *Results* are the values of replicated types that a single node records, so that a new build
+//! cannot recompute them differently. A *step* is one call of the application's code, such as a
+//! command. The *shell* is the part of the node that does the I/O.
 
 use super::GroupState;
 use super::apply::ApplyError;
@@ -15,13 +19,17 @@ impl GroupState {
         let Some(past) = self.recorder.past.as_ref() else { return Ok(None) };
         let (index, history) = (self.history.index(), self.history.hash());
         let Some(application) = self.machine.application() else { return Ok(None) };
+        // A batch after `past.end` is new. An older one may run a step only if it is replayable.
         let may_step = index > past.end || past.replayable.contains(&index);
         if !may_step && application.last_step() == index {
             let steps = application.steps_in(index..=index).unwrap_or_default();
             return Err(ApplyError::OtherBuild { steps });
         }
+        // If the previous build recorded its results at this index, adopt them. That requires the
+        // same history hash, which covers all replies so far.
         match past.taken.clone().filter(|taken| taken.index == index) {
             Some(taken) if taken.history != history => {
+                // Record the difference. The replay goes on only if differences are tolerated.
                 let goes_on = self.depart(index, &taken.history);
                 goes_on.then_some(()).ok_or(ApplyError::OtherHistory { index, at: index })?;
             }
@@ -37,6 +45,7 @@ impl GroupState {
     /// the startup replay, and on a node with peers.
     pub(crate) fn new_results(&mut self) -> Option<Box<Results>> {
         let (index, Recorder { past, checkpoint, recorded }) = (self.applied(), &mut self.recorder);
+        // `checkpoint` is `None` on a node with peers, and the replay lasts until `past.end`.
         let checkpoint = checkpoint.filter(|_| past.as_ref().is_some_and(|it| index >= it.end))?;
         let application = self.machine.application()?;
         let last_step = Some(application.last_step());

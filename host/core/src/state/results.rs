@@ -21,6 +21,8 @@ pub struct Results {
     /// `values` omits the changes up to this index. Either a checkpoint has them, or they were too
     /// large to record.
     pub base: Index,
+    /// The running hash of all outcomes up to `index`. A replay must reach the same hash before it
+    /// adopts `values`.
     pub(super) history: StateHash,
     /// The values that have changed after `base`, in the encoding of the application.
     pub values: Bytes,
@@ -33,8 +35,8 @@ pub struct Past {
     /// The values that the previous build has recorded. They replace those that the replay
     /// computes.
     pub taken: Option<Results>,
-    /// The batches whose steps this build may run again. A step in any other batch fails the
-    /// replay.
+    /// The batches whose steps (commands, deadlines and migrations) this build may run again. A
+    /// step in any other batch fails the replay.
     pub replayable: Range<Index>,
     /// The last index of the log at startup.
     pub end: Index,
@@ -50,11 +52,11 @@ impl Past {
 /// Tracks which results a single node has recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
-    /// `None` unless the shell keeps results.
+    /// How to replay the log found at startup. `None` if the runtime stores no results.
     pub(crate) past: Option<Past>,
     /// The index of the stored checkpoint, or `None` if the node has peers and so records nothing.
     pub(crate) checkpoint: Option<Index>,
-    /// The index of the last step whose results were passed to the shell. `None` if the shell has
-    /// no results.
+    /// The index of the last batch with a command or other application code whose results were
+    /// passed to the runtime for storing. `None` if the runtime has no results.
     pub(crate) recorded: Option<Index>,
 }

@@ -343,7 +343,7 @@ impl Sessions {
         }
     }
 
-    /// Restores one session from a checkpoint.
+    /// Restores one session from its key (`id`) and value (`bytes`) in a checkpoint.
     pub(crate) fn restore(&mut self, id: &[u8], bytes: &[u8]) -> Result<(), RestoreError> {
         let damaged = |problem: StoredSessionError| {
             RestoreError::new(format!("session {id:02x?}: {problem}"))
@@ -352,6 +352,7 @@ impl Sessions {
         let id = SessionId::new(id);
         let stored: StoredSession<'_> =
             msgpack::decode_all(bytes).map_err(|error| damaged(error.into()))?;
+        // Of a session that has ended, only a tombstone with the time of its end remains.
         if let Some(at) = stored.ended_at() {
             self.ended.insert(id, Tombstone { at, changed: false });
             self.by_end.insert((at, id));

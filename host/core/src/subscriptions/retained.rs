@@ -1,4 +1,8 @@
 //! The part of the history that subscribers can still read.
+//!
+//! That is the retained log and, if the state machine asks for them, the *kept* frames that the
+//! checkpoint stores. A *slot* is a frame's number in its batch, and the slot `u32::MAX` stands for
+//! the end of the batch.
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchError, DecodedBatch};
@@ -30,6 +34,10 @@ pub(crate) struct UnreadableEntry {
 
 impl Retained<'_> {
     /// Returns the index and slot after which a subscription from `from` starts.
+    ///
+    /// `needs_void_marks` restricts the start to batches for which the node knows which frames are
+    /// *void*, that is, hidden from subscribers. Fails if the cursor is ahead of this node, or its
+    /// next frames are gone.
     pub(super) fn start(
         &self,
         from: &Cursor,
@@ -38,6 +46,7 @@ impl Retained<'_> {
         let reached = self.state.position();
         let cursor = match from.position(reached.group) {
             None if from.is_from_now() => (reached.index, u32::MAX),
+            // Start before the first batch, whose index is 1.
             None | Some(Position { epoch: 0, index: 0, .. }) => (0, u32::MAX),
             Some(asked) if (asked.epoch, asked.index) > (reached.epoch, reached.index) => {
                 return Err(SubscribeError::Ahead { asked, reached });
@@ -54,6 +63,7 @@ impl Retained<'_> {
         let starts = [cursor, self.state.skip_frameless(cursor)];
         match starts.into_iter().find(is_readable) {
             Some(start) => Ok(start),
+            // The log lacks the next frames, but the checkpoint keeps them.
             None if self.kept_after().is_some_and(|after| cursor >= after) => Ok(cursor),
             None => Err(self.compacted()),
         }
@@ -78,6 +88,8 @@ impl Retained<'_> {
         self.log.is_installing() || self.log.first() > self.state.applied() + 1
     }
 
+    /// Returns the reason for ending a subscription whose next frames are gone. It says where the
+    /// subscriber can start again.
     pub(super) fn end_as_compacted(&self) -> SubscriptionEndReason {
         let (oldest, snapshot) = self.oldest();
         SubscriptionEndReason::Compacted { oldest, snapshot }

@@ -325,6 +325,7 @@ impl Backend for HostNode {
         inspector.map_or(Ok(None), |inspector| inspector.signer(self.routing.home_groups))
     }
 
+    /// Starts the shutdown, and waits for its outcome, which all callers share.
     async fn close(&self) -> Result<(), CloseError> {
         self.begin_close();
         let mut closed = self.shared.closed.subscribe();
@@ -410,6 +411,7 @@ impl Admin for HostNode {
         self.ask_group(group, deadline, |responder| ForGroup::Compare(deadline, responder)).await
     }
 
+    /// Stores a checkpoint of each group, one after another.
     async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
         let deadline = self.deadline(within);
         // One thread stores all checkpoints, so asking the groups together would gain nothing.
@@ -420,20 +422,23 @@ impl Admin for HostNode {
         Ok(())
     }
 
+    /// Catches up as far as the request's consistency requires, and returns the data to back up.
     async fn backup(
         &self,
         request: BackupRequest,
         within: Duration,
     ) -> Result<Box<dyn BackupSource>, BackupSourceError> {
         let deadline = self.deadline(within);
+        // A read barrier takes a namespace (`shard`), so use one from each group.
         for shard in self.shard_of_each_active_group() {
             let left = deadline.saturating_sub(self.clock.now());
             let passed = self.read_barrier(&shard, request.consistency, left).await;
             passed.map_err(BackupSourceError::new)?;
         }
         let source = self.backups.begin(&request, within).await?;
-        // Wait until the members have confirmed this node's history. A backup with local
-        // consistency skips this, so that it works without a majority.
+        // Wait until the members have confirmed that they have reached the same state, so that a
+        // diverged one is not backed up. A backup with local consistency skips this, so that it
+        // works without a majority.
         for group in (0..self.groups as usize).filter(|_| request.consistency != Consistency::Local)
         {
             let deadline = self.deadline(within);
@@ -443,10 +448,13 @@ impl Admin for HostNode {
         Ok(source)
     }
 
+    /// Returns the id of the sequence of frames in which subscribers' cursors are valid.
     async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
         self.identify_history(within).await
     }
 
+    /// Returns a view of the newest checkpoint of the group of `shard`. The view stays unchanged
+    /// while newer checkpoints are written.
     async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
         if *self.shared.closing.borrow() {
             return Err(ReadError::Closed);
@@ -468,6 +476,8 @@ impl Admin for HostNode {
         self.shared.listeners.listen()
     }
 
+    /// Returns the metrics that the event loop has last published, with current values for those
+    /// that it does not track.
     fn metrics(&self) -> Metrics {
         let mut metrics = self.shared.status_cache().metrics.clone();
         metrics.inbox_commands = self.shared.inbox.waiting() as u64;
@@ -477,6 +487,8 @@ impl Admin for HostNode {
         metrics
     }
 
+    /// Returns the batch at `index` with the proof that it was decided, from memory or from the
+    /// log.
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
         let group_index = self
             .existing(group)
@@ -495,6 +507,7 @@ impl Admin for HostNode {
         }
     }
 
+    /// Returns the decided batches after the index `after` that changed the members of `group`.
     async fn member_batches(
         &self,
         group: GroupId,

@@ -128,8 +128,10 @@ impl Task<'_> {
     }
 
     /// Passes the final cursor to the handler, without frames, if the subscription was cancelled,
-    /// as when the node closes. The handler can then persist that cursor, which a driver switch
-    /// needs.
+    /// as when the node closes. Returns `end`, or the handler's failure.
+    ///
+    /// The handler can then persist that cursor. It needs the newest one to resume after a switch
+    /// of the consensus driver, which does not carry the old log over.
     async fn last_call(&mut self, end: SubscriptionEnd) -> SubscriptionEnd {
         let SubscriptionEnd::Cancelled { cursor } = &end else { return end };
         self.given = cursor.clone();

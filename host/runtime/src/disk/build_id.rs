@@ -30,6 +30,8 @@ pub(crate) static BUILD: LazyLock<u64> = LazyLock::new(|| {
 /// `None` if the code is part of the executable.
 fn library() -> Option<PathBuf> {
     let (maps, code) = (read_to_string("/proc/self/maps").ok()?, (library as *const ()).addr());
+    // Each line is `START-END ... PATH`, in ascending order. So the first mapping that ends above
+    // `code`, the address of this function, contains it.
     let path = maps.lines().find_map(|line| {
         let (_, end) = line.split(' ').next()?.split_once('-')?;
         (code < usize::from_str_radix(end, 16).ok()?).then(|| line.find('/').map(|at| &line[at..]))

@@ -73,8 +73,11 @@ pub(crate) fn open_stopped(
 enum CopyError {
     #[error(transparent)]
     Open(#[from] DatabaseError),
+    /// The database already has content, so the application has probably opened its real database
+    /// instead of one in the temporary directory.
     #[error("it is not empty; open the database in the directory that you get")]
     NotEmpty,
+    /// The export, which has the content of the original database, cannot be loaded.
     #[error(transparent)]
     Install(#[from] ExportError),
 }

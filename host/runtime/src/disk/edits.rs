@@ -1,5 +1,6 @@
-//! Protects stored values from code changes. The checks run at startup, when a snapshot is
-//! installed, and in all offline commands.
+//! Protects stored values from code changes (*edits*) to the application's replicated types. The
+//! checks run at startup, on a received snapshot, and in offline commands. An *override* waives
+//! one.
 //!
 //! 1. The node refuses a build that would lose a stored field. It also refuses data from which
 //!    another build has dropped a field.
@@ -36,19 +37,23 @@ use crate::disk::build_id::BUILD;
 use crate::disk::databases::MakeMachine;
 use crate::offline::unreplayable;
 
-/// The override that lets another build apply acknowledged commands again.
+/// The override id with which the operator lets a new build run acknowledged commands again,
+/// although it may compute other values than clients have seen.
 const REPLAY: &str = "replay";
 
 /// How the types of this build differ from the stored values of one group.
 #[derive(Debug)]
 pub(crate) struct Found {
     group: GroupId,
+    /// The index of the restored checkpoint.
     checkpoint: Index,
-    /// The index of the newest stored values: that of the previous build's recorded results if they
-    /// are adopted, and otherwise `checkpoint`.
+    /// The index of the newest values that were compared. That is `checkpoint`, unless this build
+    /// adopts newer values from the previous build's results file.
     newest: Index,
+    /// For each type, the fields that this build would drop or add.
     edits: Vec<Edit>,
-    /// Whether the replay may need the override [`REPLAY`].
+    /// Whether the log may have acknowledged commands whose results are not recorded. A replay
+    /// could change those results, so it needs the override [`REPLAY`] if it meets such a command.
     may_lose_results: bool,
 }
 
@@ -70,20 +75,25 @@ impl Found {
 /// Checks this build against the stored values of one data directory.
 #[derive(Debug)]
 pub(crate) struct Edits {
+    /// The data directory, for writing and removing files.
     root: Arc<dyn Disk>,
+    /// Reads the small files of the data directory.
     files: Inventory,
     /// Identifies this process in results files. `plan` adds each group's program hash and
     /// checkpoint index.
     run: Owner,
-    /// The overrides in the settings, and those in the file.
+    /// The override ids from the settings (index 0), and from the file `CONSENT` (index 1).
     overrides: [BTreeSet<String>; 2],
 }
 
 impl Edits {
+    /// Prepares the checks for `directory`, and reads the operator's overrides from `config` and
+    /// from the file `CONSENT`.
     pub(crate) fn of(directory: &DataDir, config: &HostConfig) -> Result<Self, OpenError> {
         let (root, store) = (directory.root(), directory.store());
         let files = Inventory::new(Arc::clone(&root), store);
         let file = read(&files, CONSENT).map_err(|error| unusable(CONSENT, &error))?;
+        // Any character that cannot be part of an id separates two ids.
         let is_in_id = |it: char| it.is_ascii_alphanumeric() || "-_/".contains(it);
         let ids = |text: &str| text.split(|it| !is_in_id(it)).map(String::from).collect();
         let run = Owner { store, build: *BUILD, boot: config.boot.clone(), ..Owner::default() };
@@ -95,7 +105,8 @@ impl Edits {
         })
     }
 
-    /// Adds the override [`REPLAY`]. An operator who accepts other outcomes also accepts a replay.
+    /// Adds the override [`REPLAY`], as if the settings had it (`overrides[0]`). This is for an
+    /// operator who has agreed that a replay may give other outcomes than the recorded ones.
     pub(crate) fn allow_replay(&mut self) {
         self.overrides[0].insert(REPLAY.into());
     }
@@ -105,12 +116,17 @@ impl Edits {
         matches!(self.files.read(OLDER_RELEASE), Ok(Some(_)))
     }
 
+    /// Returns whether the operator has given the override `id`, in the settings or in the file.
     fn allows(&self, id: &str) -> bool {
         self.overrides.iter().any(|ids| ids.contains(id))
     }
 
-    /// Configures how a newly opened core replays its log. Returns the differences to check and the
-    /// group's results file, or `None` if the core has no replicated types.
+    /// Configures how a newly opened group (`core`) replays `log`, the indexes after its
+    /// checkpoint.
+    ///
+    /// Returns how this build's types differ from the stored values, which the caller must check,
+    /// and the file that records the group's results. Returns `None` if the group has no replicated
+    /// types.
     pub(crate) fn prepare<C: Responders>(
         &self,
         core: &mut HostCore<C>,
@@ -124,6 +140,10 @@ impl Edits {
     }
 
     /// Plans the replay of a group whose `application` has just restored its checkpoint.
+    ///
+    /// `log` has the indexes after the checkpoint, and `is_alone` says whether the node has no
+    /// peers. Returns how the types differ from the stored values, what the replay may run and must
+    /// adopt, and the header for this process's results file.
     fn plan(
         &self,
         (group, log): (GroupId, RangeInclusive<Index>),
@@ -134,20 +154,25 @@ impl Edits {
         // Treat an unreadable results file as corrupt, not as missing: a missing file would allow
         // any replay.
         let bytes = self.files.read(&results_file(group)).unwrap_or(Some(Vec::new()));
+        // Only a single node keeps the file up to date, and only from release 0.2.0 on.
         let bytes = bytes.filter(|_| is_alone && !self.follows_older_release());
+        // A build counts as the same only if its executable and its replicated types are the same.
         let build = self.run.build ^ application.program();
         let own = Owner { build, since: checkpoint, ..self.run.clone() };
         let (mut past, mut own) = results::plan(bytes.as_deref(), own, end);
         let mut found = Found::new(group, checkpoint, application);
+        // `replayable` is a range, so it covers the log if it contains both ends.
         let is_replayable = |index| past.replayable.contains(&index);
         found.may_lose_results =
             checkpoint < end && ![checkpoint + 1, end].into_iter().all(is_replayable);
+        // The recorded values that this build adopts (`taken`) must fit its types too.
         if let Some(taken) = past.taken.as_ref().filter(|it| !it.values.is_empty()) {
             match application.judge_results(&taken.values) {
                 Ok(edits) => {
                     found.newest = taken.index;
                     found.edits.extend(edits);
                 }
+                // This build cannot decode them. With the override, it recomputes them instead.
                 Err(_) if self.allows(REPLAY) => {
                     (past.taken, own.inherited, found.may_lose_results) = (None, None, true);
                 }
@@ -175,6 +200,7 @@ impl Edits {
         let mut all = Vec::new();
         for (group, stored) in (0..).map(GroupId::new).zip(groups) {
             let (mut machine, log) = (machine(group), replayed(stored));
+            // The checks concern only replicated types, not a state machine with its own database.
             if machine.own_disk().is_some() || machine.application().is_none() {
                 break;
             }
@@ -185,11 +211,12 @@ impl Edits {
             // same.
             let (found, past, _) =
                 self.plan((group, log.clone()), replica.application().expect("checked"), true)?;
-            let is_guarded = found.may_lose_results || past.taken.is_some();
+            // The checks can fail during the replay only if results may be lost or are adopted.
+            let must_replay = found.may_lose_results || past.taken.is_some();
             all.push(found);
             replica.set_past(past);
             let mut entries =
-                stored.recovered.entries.iter().filter(|it| is_guarded && log.contains(&it.index));
+                stored.recovered.entries.iter().filter(|it| must_replay && log.contains(&it.index));
             entries.try_for_each(|it| replica.advance(it)).map_err(unreplayable)?;
         }
         self.check_offline(&all)
@@ -198,14 +225,16 @@ impl Edits {
     /// Checks data for an offline command. The rules for a single node apply, and no safety copy is
     /// made, because the caller keeps the original.
     pub(crate) fn check_offline(&self, found: &[Found]) -> Result<(), OpenError> {
-        self.judge(found, true, false).map(drop)
+        let (is_alone, is_snapshot) = (true, false);
+        self.judge(found, is_alone, is_snapshot).map(drop)
     }
 
-    /// Checks a received snapshot. An override needs no safety copy, because the sender still has
-    /// the data.
+    /// Checks a received snapshot, and records which of its fields this build drops. Unlike at
+    /// startup, an override causes no safety copy of the data, because the sender still has it.
     pub(crate) fn check_snapshot(&self, found: &[Found]) -> Result<(), OpenError> {
-        self.judge(found, false, true)?;
-        self.record_drops(found, true)
+        let (is_alone, is_snapshot) = (false, true);
+        self.judge(found, is_alone, is_snapshot)?;
+        self.record_drops(found, is_snapshot)
     }
 
     /// Checks the data at startup. If an override lets the start lose data, this first tries to
@@ -219,13 +248,15 @@ impl Edits {
         is_alone: bool,
         place: Option<(&DataDir, &Path, u64)>,
     ) -> Result<(), OpenError> {
-        let loses_fields = self.judge(found, is_alone, false)?;
-        // Only a `replay` in the file causes a copy. A `replay` in the settings is permanent, and
-        // would cause one at each deployment.
+        let is_snapshot = false;
+        let loses_fields = self.judge(found, is_alone, is_snapshot)?;
+        // The override `replay` causes a copy only if it is in the file `CONSENT` (`overrides[1]`).
+        // In the settings it is permanent, and would cause a copy at each deployment.
         let replays_once = self.overrides[1].contains(REPLAY);
         let is_overridden =
             loses_fields || replays_once && found.iter().any(|it| it.may_lose_results);
         if let Some((directory, data_dir, kept_free)) = place.filter(|_| is_overridden) {
+            // Name the copy by the sum of all checkpoint indexes, which grows as the data changes.
             let number = found.iter().fold(0, |sum: Index, it| sum.saturating_add(it.checkpoint));
             let copy = data_dir.join(format!("kept-log-{number}"));
             match copy::make((directory, data_dir), &copy, kept_free) {
@@ -236,6 +267,7 @@ impl Edits {
             }
         }
         self.remember(found)?;
+        // Remove the stale results files, and last the file that marks them as stale.
         if self.follows_older_release() {
             let mut stale =
                 found.iter().map(|it| results_file(it.group)).chain([OLDER_RELEASE.into()]);
@@ -243,6 +275,8 @@ impl Edits {
                 remove(&*self.root, &name).map_err(|it| unusable(&name, &it))
             })?;
         }
+        // Remove the file, so that it cannot waive a later check by accident. Keep it while it is
+        // needed to drop fields, unless it has `replay`, which must apply to one start only.
         if (replays_once || !loses_fields)
             && let Err(error) = remove(&*self.root, CONSENT)
         {
@@ -253,9 +287,12 @@ impl Edits {
 
     /// Records which fields this build drops, because the next checkpoints will lack them.
     pub(crate) fn remember(&self, found: &[Found]) -> Result<(), OpenError> {
-        self.record_drops(found, false)
+        let is_snapshot = false;
+        self.record_drops(found, is_snapshot)
     }
 
+    /// Updates each group's file of dropped fields, and removes the file if it has no entries left.
+    /// `is_snapshot` says that the data is a received snapshot, which replaces the node's own.
     fn record_drops(&self, found: &[Found], is_snapshot: bool) -> Result<(), OpenError> {
         for Found { group, checkpoint, edits, .. } in found {
             let (before, name) = (self.drops(*group)?, drops_file(*group));
@@ -269,17 +306,23 @@ impl Edits {
         Ok(())
     }
 
-    /// Fails if data would be lost, or is missing, and no override allows that. Returns whether an
-    /// override was used.
+    /// Fails if this build would lose stored fields, or needs fields that another build has
+    /// dropped, unless an override allows that. Returns whether an override was used.
+    ///
+    /// `is_alone` says whether the node has no peers, and `is_snapshot` whether the data is a
+    /// received snapshot.
     fn judge(&self, found: &[Found], is_alone: bool, is_snapshot: bool) -> Result<bool, OpenError> {
-        let (mut is_overridden, mut refused, mut lacking) = (false, None, BTreeSet::new());
+        // The error describes the first refused change, and lists the override ids of all.
+        let (mut is_overridden, mut refused, mut needed_ids) = (false, None, BTreeSet::new());
         for Found { group, newest, edits, .. } in found {
             let drops = self.drops(*group)?;
             for edit in edits {
+                // The version of the type for which this node has dropped fields that are needed
+                // now.
                 let dropped_for = drops.missed_by(edit, *newest, is_snapshot);
                 // A checkpoint has every field that its writer encodes. So if this build has the
-                // active shape and must still fill a field with its default, another build has
-                // dropped it.
+                // version and schema that the checkpoint records as active, and must still fill a
+                // field with its default, another build has dropped that field.
                 let lacks_data = dropped_for.is_some()
                     || edit.program == Program::Active && !edit.filled.is_empty();
                 if !lacks_data && edit.lost.is_empty() && edit.unwritten.is_empty() {
@@ -291,7 +334,7 @@ impl Edits {
                 if self.allows(&id) && (is_alone || !lacks_data) {
                     is_overridden = true;
                 } else {
-                    lacking.insert(id);
+                    needed_ids.insert(id);
                     refused
                         .get_or_insert_with(|| (*group, edit, lacks_data.then_some(dropped_for)));
                 }
@@ -299,12 +342,14 @@ impl Edits {
         }
         let Some((group, edit, lack)) = refused else { return Ok(is_overridden) };
         let problem = match lack {
-            Some(dropped_for) => refusal::of_data((group, edit, dropped_for), is_alone, &lacking),
-            None => refusal::of_program(edit, is_alone, &lacking),
+            Some(version) => refusal::of_data((group, edit, version), is_alone, &needed_ids),
+            None => refusal::of_program(edit, is_alone, &needed_ids),
         };
         Err(unreplayable(problem))
     }
 
+    /// Reads the record of which fields this node has dropped in `group`. It is empty without a
+    /// file.
     fn drops(&self, group: GroupId) -> Result<Drops, OpenError> {
         let name = drops_file(group);
         let text = read(&self.files, &name).map_err(|error| unusable(&name, &error))?;
@@ -317,6 +362,7 @@ impl Edits {
     }
 }
 
+/// Returns the index of a group's newest checkpoint, or 0 if it has none.
 pub(crate) fn checkpoint_index(stored: &GroupStores) -> Index {
     stored.checkpoints.latest().map_or(0, |it| it.index)
 }

@@ -191,7 +191,8 @@ pub(crate) fn open(
 }
 
 impl Files {
-    /// Starts the log writer, which reports durable writes to the inbox.
+    /// Starts the log writer, which reports durable writes to the inbox of the node's event loop.
+    /// `scrub` is the slow background check of all files for corruption, if it runs.
     pub(crate) fn start(
         directory: DataDir,
         log: Log,
@@ -204,6 +205,7 @@ impl Files {
         if durability == Durability::Memory {
             return Ok(Self { log: LogSide::Inline(Box::new(log)), scrub, directory });
         }
+        // A node in lockstep has no log thread. Its event loop writes the log itself.
         if shared.inbox.is_lockstep() {
             return Ok(Self {
                 log: LogSide::Stepped(Box::new(SteppedLog::new(log, config.disk.clone()))),
@@ -213,6 +215,8 @@ impl Files {
         }
         let inbox = Arc::clone(&shared.inbox);
         let on_durable: OnDurable = Box::new(move |durable| match durable {
+            // A report may run the event loop on this thread. Work that the loop defers, because it
+            // would block, runs here afterwards.
             Ok(durable) => after_rounds::run(|| {
                 inbox.report_all(durable.iter().map(|(group, seq)| {
                     Command::Group(group.number() as usize, ForGroup::Durable(*seq))

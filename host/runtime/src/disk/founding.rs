@@ -1,4 +1,8 @@
 //! Keeps a node that has lost its data from creating a second cluster.
+//!
+//! An empty data directory looks the same on a new node as on one that has lost its disk. So a
+//! *founder*, a node configured to create the cluster, may need a *permit* to do so, which `quorate
+//! init-cluster` gives.
 
 use quorate_driver_api::Founder;
 use quorate_host_core::GroupStores;
@@ -13,9 +17,11 @@ pub(crate) struct Founding<'a> {
     /// founder.
     founder: Option<&'a Founder>,
     node: NodeId,
+    /// Whether the configuration names no other founder.
     is_lone_founder: bool,
     /// The id of the data directory.
     directory: [u8; 16],
+    /// Whether this start has been allowed to create the cluster.
     is_cluster_new: bool,
     /// The status message that explains why the node has not founded a cluster, and waits to be
     /// added to one.
@@ -23,6 +29,7 @@ pub(crate) struct Founding<'a> {
 }
 
 impl<'a> Founding<'a> {
+    /// Prepares the decisions for a node whose data directory has the id `directory`.
     pub(crate) fn new(config: &'a HostConfig, env: &Env, directory: [u8; 16]) -> Self {
         Self {
             founder: config.founder.as_ref().filter(|_| env.members.contains(&env.node)),
@@ -34,19 +41,19 @@ impl<'a> Founding<'a> {
         }
     }
 
-    /// Returns whether one of the cluster's original groups may open with the configured founders
-    /// as its members. A group with `stored` data always may. For an empty group, the `Founder`
-    /// decides.
+    /// Returns whether one of the cluster's original (*home*) groups may open with the configured
+    /// founders as its members. A group with `stored` data always may. An empty group needs a valid
+    /// permit, if permits are in use.
     pub(crate) fn allows_home(&mut self, stored: &GroupStores) -> Result<bool, OpenError> {
         let Some(founder) = self.founder else { return Ok(true) };
         let founds = match self.is_lone_founder {
             true => founder.founds_with(&self.directory),
             false => founder.founds_with_others(),
         };
-        // A group with data needs no permit. For a sole founder, the call above still uses the
-        // permit up, so that an empty directory cannot found a second cluster beside restored or
-        // copied data. Its error is harmless: unusable permit files let no other directory found
-        // one either.
+        // A group with data needs no permit. The call above still matters for a sole founder: it
+        // uses the permit up, so that an empty directory cannot later create a second cluster with
+        // it. An error from that call can be ignored here: if the permit files are unusable, no
+        // other directory can use the permit either.
         if !is_empty(stored) {
             return Ok(true);
         }
@@ -75,6 +82,7 @@ impl<'a> Founding<'a> {
         self.refusal.is_none()
     }
 
+    /// Records the status message that says why this node creates no cluster. The first cause wins.
     fn refuse(&mut self, cause: &str) {
         let node = self.node;
         self.refusal.get_or_insert_with(|| {
@@ -87,6 +95,7 @@ impl<'a> Founding<'a> {
     }
 }
 
+/// Returns whether a group has stored nothing: no consensus state, log entry or checkpoint.
 fn is_empty(stored: &GroupStores) -> bool {
     let log = &stored.recovered;
     log.state.is_none() && log.entries.is_empty() && stored.checkpoints.latest().is_none()

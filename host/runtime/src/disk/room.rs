@@ -120,11 +120,13 @@ impl Room {
     pub(crate) fn keep_reserve(&mut self, keeps: bool) {
         if std::mem::replace(&mut self.keeps_reserve, keeps) != keeps {
             let stores = self.stores.iter().filter_map(Weak::upgrade);
+            // The checkpoint stores keep no reserve if the state machines have their own databases.
             stores.for_each(|store| store.require_reserve(keeps && !self.has_databases));
         }
     }
 
-    /// Returns whether the next checkpoint of a group waits for space.
+    /// Returns whether the next checkpoint of a group has hit a full disk, and waits for free
+    /// space.
     pub(crate) fn is_checkpoint_stuck(&self, group: usize) -> bool {
         self.stores[group].upgrade().is_some_and(|it| it.space().is_disk_full)
     }

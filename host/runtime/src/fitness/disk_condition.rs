@@ -1,5 +1,7 @@
 //! The disk problems that a node reports to its peers with each heartbeat. A healthy node sends
 //! none.
+//!
+//! A *flush* is an fsync of the log. It has *stalled* once it exceeds the configured stall timeout.
 
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ const FLUSHES: &[u8] = b"flushes";
 const STALLED: &[u8] = b"stalled";
 const BEHIND: &[u8] = b"behind";
 
+/// One report about a node that cannot keep up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskCondition {
     /// The sender's lack of disk space.
@@ -31,6 +34,8 @@ pub(crate) enum DiskCondition {
 }
 
 impl DiskCondition {
+    /// Encodes the report as a prefix that names its kind, followed by its value. Returns `None`
+    /// for `Stopped`, which is not sent this way.
     pub(crate) fn encode(self) -> Option<Bytes> {
         let message = match self {
             Self::Shortage(shortage) => [ROOM, &[shortage as u8]].concat(),

@@ -1,4 +1,7 @@
 //! Measures how long this node waits for its log.
+//!
+//! A *flush* is an fsync of the log, which all groups share. The *stall timeout* is the configured
+//! time after which a flush counts as slow. A `Seq` numbers the log writes of one group.
 
 use std::time::Duration;
 
@@ -7,7 +10,8 @@ use quorate_storage::Seq;
 
 use super::policy::SlowLog;
 
-/// A node reports its flush time to its peers once that reaches the stall timeout divided by this.
+/// A node reports its flush time to its peers once it reaches 1/`REPORTED_PARTS` of the stall
+/// timeout. Shorter times are healthy, and are not sent.
 const REPORTED_PARTS: u32 = 8;
 
 /// After a slow flush, an idle disk counts as slow for this many stall timeouts. It would otherwise
@@ -15,29 +19,33 @@ const REPORTED_PARTS: u32 = 8;
 const IDLE_TIMEOUTS: u32 = 5;
 
 /// The most flushes that one write can wait for, if it follows log maintenance and begins a new
-/// segment.
+/// segment. A wait divided by this is a lower bound for the time of one flush.
 const FLUSHES_PER_WRITE_MAX: u32 = 6;
 
 /// A node reports the longest of this many recent flushes, because flush times vary.
 const REPORTED_FLUSHES: usize = 8;
-/// Older flushes are left out of the report, except for the latest one.
+/// Flushes that ended longer ago than this are left out of the report, except for the latest one.
 const REPORTED_FOR: Duration = Duration::from_secs(30);
 /// A node compares the shortest of this many of its own flushes with a peer's report. One outlier
 /// therefore does not make the peer look faster.
 const COMPARED_FLUSHES: usize = 3;
 
+/// Times the running flush, and remembers the last few.
 #[derive(Debug)]
 pub(crate) struct Flushes {
     /// The configured `stall_timeout`.
     timeout: Duration,
     /// The last write of each group that requests a flush, until it is durable.
     awaited: Vec<Option<Seq>>,
+    /// How many entries of `awaited` are `Some`.
     awaiting_groups: usize,
+    /// `None` while no write waits for a flush.
     wait: Option<Wait>,
     /// The last flushes, the latest first.
     last: [Flush; REPORTED_FLUSHES],
 }
 
+/// A finished flush: how long it took, and when it ended.
 #[derive(Clone, Copy, Debug, Default)]
 struct Flush {
     time: Duration,
@@ -59,7 +67,8 @@ impl Flushes {
         Self { timeout, awaited, awaiting_groups: 0, wait: None, last: Default::default() }
     }
 
-    /// Records writes that go to the log.
+    /// Records that `group` has passed `writes` to the log. If one of them requests a flush, this
+    /// starts the timer, unless it is already running.
     #[inline]
     pub(crate) fn issued(&mut self, now: Duration, group: usize, writes: &[LogWrite]) {
         let Some(&LogWrite { seq, .. }) = writes.iter().rfind(|write| write.flush) else { return };
@@ -67,14 +76,17 @@ impl Flushes {
         self.wait.get_or_insert(Wait { since: now, first: Some((group, seq)) });
     }
 
-    /// Records that the writes of a group are durable up to `seq`.
+    /// Records that the writes of a group are durable up to `seq`, and times the flush that did it.
     pub(crate) fn durable(&mut self, now: Duration, group: usize, seq: Seq) {
         self.awaiting_groups -= usize::from(self.awaited[group].take_if(|it| *it <= seq).is_some());
         let Some(Wait { since, first }) = self.wait else { return };
+        // Keep the timer running until the write that started it is durable.
         if first.is_some_and(|(of, first)| of != group || seq < first) {
             return;
         }
-        // One flush completes the writes of many groups in the same round. Count it only once.
+        // One flush completes the writes of many groups, which are reported with the same `now`.
+        // The first report restarts the timer, so `since == now` marks the others. Count the flush
+        // once.
         if first.is_some() || since < now {
             self.last.rotate_right(1);
             self.last[0] = Flush { time: now - since, ended_at: now };
@@ -93,11 +105,13 @@ impl Flushes {
         self.wait.iter_mut().for_each(|wait| wait.since = now);
     }
 
+    /// Returns how long the running flush has taken, or zero if there is none.
     fn waited(&self, now: Duration) -> Duration {
         self.wait.map_or(Duration::ZERO, |wait| now - wait.since)
     }
 
-    /// Returns the flush time to report to the peers, unless it is short.
+    /// Returns the flush time to report to the peers: the longest of the running flush and the
+    /// recent ones. Returns `None` if that is short enough to be healthy.
     pub(super) fn report(&self, now: Duration) -> Option<Duration> {
         let recent = self.last.iter().filter(|it| now < it.ended_at + REPORTED_FOR);
         let latest = self.waited(now).max(self.last[0].time);
@@ -114,6 +128,7 @@ impl Flushes {
         self.awaited[group].is_some()
     }
 
+    /// Returns whether the node must keep checking its disk: a flush is running, or one was slow.
     pub(super) fn needs_watching(&self, now: Duration) -> bool {
         self.wait.is_some() || self.slow_log(now).is_some()
     }
@@ -123,6 +138,8 @@ impl Flushes {
         let (waited, Flush { time, ended_at }) = (self.waited(now), self.last[0]);
         let is_recent = || now - ended_at < self.timeout.saturating_mul(IDLE_TIMEOUTS);
         (self.is_stalled(now) || time > self.timeout && is_recent()).then(|| {
+            // A peer is clearly faster if it needs less than half of this node's best recent flush
+            // time, or less than one flush of the slow write must have taken.
             let usual = self.last[..COMPARED_FLUSHES].iter().map(|it| it.time).min();
             let for_one_write = waited.max(time) / FLUSHES_PER_WRITE_MAX;
             SlowLog { waited, beaten_below: (usual.unwrap_or_default() / 2).max(for_one_write) }

@@ -1,4 +1,6 @@
-//! Decides whether a node takes writes, leads, and is ready. It has no clock and does no I/O.
+//! Decides whether a node takes writes, leads, and is ready. It has no clock and does no I/O. A
+//! *shortage* is a lack of disk space. The *reserve* is space kept for receiving a snapshot. The
+//! *stall timeout* is the configured time after which a flush (fsync of the log) counts as slow.
 //!
 //! 1. A peer counts as able to serve only if it is alive and has caught up.
 //! 2. A node takes ordinary writes only if the voters that can serve and have free space form a
@@ -15,7 +17,8 @@ use std::time::Duration;
 use quorate_host_core::LAG_MAX;
 use quorate_replicator::{GroupStatus, NodeId};
 
-/// For how many stall timeouts a node waits for a flush, a checkpoint, a peer or a successor.
+/// After this many stall timeouts, a problem counts as lasting: the node stops waiting for a flush,
+/// a checkpoint, a peer or a new leader to end it.
 const PATIENCE: u32 = 30;
 
 /// How badly a node lacks disk space.
@@ -23,7 +26,7 @@ const PATIENCE: u32 = 30;
 pub(crate) enum Shortage {
     #[default]
     None = 0,
-    /// The shortage should end by itself, so writes wait.
+    /// The shortage is temporary, because the next checkpoints should free space. Writes wait.
     Passing = 1,
     /// The shortage is not expected to end by itself, so ordinary writes are refused.
     Lasting = 2,
@@ -47,8 +50,9 @@ pub(super) struct Facts<'a> {
     pub(super) since_snapshot: Duration,
     /// Whether a leader reports that this node lags.
     pub(super) is_behind: bool,
-    /// `Verdict::is_dispensable` of the previous verdict.
+    /// Whether the previous verdict found that a quorum continues without this node.
     pub(super) was_dispensable: bool,
+    /// `Some` if the running flush, or a recent one, has exceeded the stall timeout.
     pub(super) slow_log: Option<SlowLog>,
     /// The peers that are alive, except those with a stopped group.
     pub(super) peers: &'a [Peer],
@@ -63,16 +67,20 @@ pub(super) struct SlowLog {
     pub(super) beaten_below: Duration,
 }
 
+/// What the reports say about the disk of a live peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeId,
     pub(super) shortage: Shortage,
+    /// The longest of the peer's recent flushes, or zero if they were too short to report.
     pub(super) flush_time: Duration,
     /// Whether the peer's running flush has exceeded the stall timeout.
     pub(super) is_stalled: bool,
+    /// Whether the peer lags in some group.
     pub(super) is_behind: bool,
 }
 
+/// What the node must do about disk problems. The default means that there are none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
     /// The shortage that the node reports to its peers.
@@ -88,6 +96,8 @@ pub(crate) struct Verdict {
     /// Whether the problem has lasted so long that a leader must step down, instead of waiting for
     /// a transfer.
     pub(crate) must_step_down: bool,
+    /// Whether the node reports that it is out of space: it refuses ordinary writes, or it delays
+    /// them while a quorum of peers can do better.
     pub(crate) is_out_of_space: bool,
     /// Whether a quorum with free space has continued without this node during its shortage. The
     /// state may then have grown far beyond this node's disk, so the node keeps its reserve.
@@ -98,10 +108,13 @@ pub(crate) struct Verdict {
     /// Whether the peers have continued without this node for a long time, even since its last
     /// snapshot. A group that cannot store its log should then request a new snapshot.
     pub(crate) is_left_behind: bool,
+    /// Whether a snapshot install has exceeded `PATIENCE` stall timeouts.
     pub(crate) install_hangs: bool,
+    /// How fast this node's log is, compared with those of its peers.
     pub(crate) log: LogSpeed,
 }
 
+/// How fast a node flushes its log. It is *slow* if a flush exceeds the stall timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LogSpeed {
     #[default]
@@ -114,19 +127,25 @@ pub(crate) enum LogSpeed {
     Hanging,
 }
 
+/// Decides from the disks of all nodes whether this node takes writes, to which peers it should
+/// transfer its leadership, and whether it may use its reserve.
 pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     let Facts { stall_timeout, short_for, slow_log, peers, .. } = *facts;
     let patience = stall_timeout.saturating_mul(PATIENCE);
-    let after = |shortage, time| match shortage {
+    // Decide about writes, by the worse of this node's shortage and that of the best quorum. A
+    // temporary (`Passing`) shortage counts as lasting once it has gone on for `patience`.
+    let escalate = |shortage, time| match shortage {
         Shortage::Passing if time > patience => Shortage::Lasting,
         shortage => shortage,
     };
-    let own = after(facts.shortage, short_for);
+    let own = escalate(facts.shortage, short_for);
     let (of_quorum, full_voter) = facts.shortage_of_quorum(own);
-    let writes = own.max(after(of_quorum, facts.full_for));
+    let writes = own.max(escalate(of_quorum, facts.full_for));
 
+    // Find the peers that would be better leaders.
     let hangs = slow_log.is_some_and(|it| it.waited > patience);
-    let held_for = match own {
+    // How long this node's shortage delays a write. A delay below the stall timeout is ignored.
+    let write_delay = match own {
         Shortage::Passing if short_for >= stall_timeout => short_for,
         Shortage::Lasting => Duration::MAX,
         _ => Duration::ZERO,
@@ -134,21 +153,27 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     let is_faster = |peer: &Peer| slow_log.is_some_and(|it| peer.flush_time < it.beaten_below);
     let is_better = |peer: &Peer| match peer.shortage {
         _ if peer.is_behind => false,
-        Shortage::None => is_faster(peer) || peer.flush_time < held_for,
+        // A peer with free space is better if it flushes clearly faster, or in less time than a
+        // write would wait for space on this node.
+        Shortage::None => is_faster(peer) || peer.flush_time < write_delay,
         // A peer that is short of space can still decide deletes, unlike a node whose log hangs.
         _ => is_faster(peer) && hangs,
     };
     let mut better = Vec::from_iter(peers.iter().filter(|peer| is_better(peer)));
-    let yields = facts.has_quorum(false, is_better);
+    // `false` leaves this node's own vote out: the better peers must form a quorum by themselves.
+    let is_outdone = facts.has_quorum(false, is_better);
     // A full leader hands over even if no quorum can do better. It may be unable to store even a
     // delete, while the others may be able to decide that delete with it as a follower.
-    if !(yields || own == Shortage::Lasting && facts.has_quorum(true, |_| true)) {
+    if !(is_outdone || own == Shortage::Lasting && facts.has_quorum(true, |_| true)) {
         better.clear();
     }
     better.sort_by_key(|peer| (peer.shortage, peer.flush_time, peer.node));
-    // Wait a moment before trusting that the peers have space. If all nodes fill up together, their
-    // reports arrive a little later.
+    // Decide whether the peers can continue without this node. Wait a moment before trusting that
+    // they have space: if all nodes fill up together, their reports arrive a little later.
     let peers_go_on = short_for > stall_timeout / 2 && facts.has_quorum(false, Peer::has_room);
+    // Once they have continued, the state may outgrow this disk, and the node needs its reserve for
+    // a snapshot. So it stays *dispensable* until its shortage ends, or has lasted long while the
+    // peers have no quorum without it.
     let is_needed = short_for > patience && facts.completes_quorum();
     let is_dispensable =
         peers_go_on || facts.was_dispensable && own != Shortage::None && !is_needed;
@@ -157,15 +182,15 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
         writes,
         full_voter,
         successors: better.iter().map(|peer| peer.node).collect(),
-        must_step_down: yields && (hangs || short_for > patience),
-        is_out_of_space: writes == Shortage::Lasting || yields && !held_for.is_zero(),
+        must_step_down: is_outdone && (hangs || short_for > patience),
+        is_out_of_space: writes == Shortage::Lasting || is_outdone && !write_delay.is_zero(),
         is_dispensable,
         spends_reserve: short_for > stall_timeout && !is_dispensable,
         is_left_behind: peers_go_on && short_for.min(facts.since_snapshot) > patience,
         install_hangs: facts.installing_for > patience,
         log: match slow_log {
             None => LogSpeed::Usual,
-            Some(_) if yields => LogSpeed::Outpaced,
+            Some(_) if is_outdone => LogSpeed::Outpaced,
             Some(_) if hangs => LogSpeed::Hanging,
             Some(_) => LogSpeed::Slow,
         },
@@ -179,6 +204,8 @@ impl Peer {
         Self { node, shortage, flush_time, is_stalled: false, is_behind: false }
     }
 
+    /// Returns whether the peer can take writes: it has free space, its flush has not stalled, and
+    /// it has caught up.
     fn has_room(&self) -> bool {
         self.shortage == Shortage::None && !self.is_stalled && !self.is_behind
     }
@@ -190,12 +217,15 @@ impl Facts<'_> {
     fn has_quorum(&self, with_self: bool, count: impl Fn(&Peer) -> bool) -> bool {
         let is_up = |voter| match self.peers.iter().find(|peer| peer.node == voter) {
             Some(peer) => count(peer),
+            // `peers` lists neither this node nor the voters that are down.
             None => with_self && voter == self.node,
         };
+        // `None` means that the voters that are up do not form a quorum.
         self.group.failures_tolerated(is_up).is_some()
     }
 
-    /// Returns whether this node has caught up, and the peers have a quorum only with it.
+    /// Returns whether the peers depend on this node: it has caught up and forms a quorum with
+    /// them, but those without a lasting shortage form none by themselves.
     fn completes_quorum(&self) -> bool {
         let GroupStatus { committed, applied, .. } = *self.group;
         let can_serve = |it: &Peer| !it.is_stalled && !it.is_behind;
@@ -206,6 +236,10 @@ impl Facts<'_> {
     }
 
     /// Returns the shortage of the quorum with the most free space, and a peer that causes it.
+    /// `own` is this node's shortage.
+    ///
+    /// The result is `None` if a quorum has free space, `Passing` if a quorum has at worst
+    /// temporary shortages, and `Lasting` otherwise.
     fn shortage_of_quorum(&self, own: Shortage) -> (Shortage, Option<NodeId>) {
         let is_short = |it: &&Peer| it.shortage != Shortage::None;
         let voters = self.peers.iter().filter(|peer| self.group.members.contains(&peer.node));

@@ -87,6 +87,8 @@ impl<'a> Rehearsal<'a> {
     /// the new one. A difference is not an error; see [`RehearsalReport::difference`].
     pub fn run(self) -> Result<Vec<RehearsalReport>, OpenError> {
         let stores = self.open(self.data_dir)?;
+        // An earlier copy of the data directory, if given, provides older checkpoints to start
+        // from.
         let copy = self.since.map(|copy| self.open_copy(copy, &stores)).transpose()?;
         let reader = stores.log.reader();
         let reports = (0..).zip(&stores.groups).map(|(number, own)| {
@@ -95,6 +97,8 @@ impl<'a> Rehearsal<'a> {
             self.rehearse_group(&log, own, earlier)
         });
         let reports: Vec<_> = reports.collect::<Result<_, _>>()?;
+        // If the history is reproduced, also run the startup checks that refuse a build which would
+        // lose stored fields or results.
         if reports.iter().all(|it| it.difference.is_none()) {
             Edits::of(&stores.directory, &HostConfig::default())?
                 .rehearse(&stores.groups, self.machine)?;

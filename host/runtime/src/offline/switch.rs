@@ -325,7 +325,9 @@ impl fmt::Debug for PendingSwitch {
 }
 
 impl Offline<'_> {
-    /// See [`Hosted::leave`](crate::Hosted::leave).
+    /// The first half of a driver switch: locks and verifies the data directory, and replays each
+    /// group to the state that the new driver takes over. See
+    /// [`Hosted::leave`](crate::Hosted::leave).
     pub(crate) fn leave(&self, options: &SwitchOptions) -> Result<PendingSwitch, SwitchError> {
         if self.env.durability == Durability::Memory {
             return Err(SwitchError::InMemory);
@@ -337,16 +339,21 @@ impl Offline<'_> {
         };
         let Stores { directory, log, groups: mut stored } =
             open_stopped(self.driver.name(), self.config, self.env, self.machine, purpose)?;
+        // A recovery from this replica alone goes on despite corruption. Any other switch fails.
         let damage = match directory.check(&log).map_err(|error| (error.damage(), error)) {
             Err((Some(damage), _)) if options.from_this_replica => Some(damage),
             checked => checked.map(|_| None).map_err(|(_, error)| open_error(error))?,
         };
         stored.iter_mut().try_for_each(|stored| stored.verify().map(drop))?;
+        // The notes record each group's panics and state differences. `guard` checks that this
+        // build loses no stored data.
         let notes = Notes::of(&directory).all(self.config.all_groups())?;
         let mut guard = Edits::of(&directory, self.config)?;
         if options.accept_other_outcomes.is_some() {
             guard.allow_replay();
         }
+        // A switch that may lose writes or change outcomes *forks*: it begins a new timeline, and
+        // the options must accept all that it changes. Otherwise the state is handed over as it is.
         let (groups, found) = match options.forks() {
             true => {
                 let (data, skip) = ((&directory, &guard), &options.skip);

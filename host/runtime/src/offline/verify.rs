@@ -53,7 +53,8 @@ pub struct VerifyReport {
     pub outdated_log: Option<String>,
 }
 
-/// Reads and decodes every log entry. Returns the entries and the number of frames in them.
+/// Reads and decodes every log entry of `group` from index `first` on. Returns the entries and the
+/// number of frames in them.
 fn read_all(
     reader: &LogReader,
     group: GroupId,
@@ -81,20 +82,24 @@ fn read_all(
 }
 
 impl Offline<'_> {
-    /// See [`Hosted::verify`](crate::Hosted::verify).
+    /// Checks all files of a stopped node, and returns a report for each group. See
+    /// [`Hosted::verify`](crate::Hosted::verify).
     pub(crate) fn verify(&self) -> Result<Vec<VerifyReport>, OpenError> {
         let stores = self.open(DataMode::ReadOnly)?;
         if let Some(finding) = opening::check(&stores)?.first() {
             return Err(corrupt(format!("{finding}; the next start repairs it")));
         }
         let Stores { directory, log, mut groups } = stores;
+        // Check the files that record panics and state differences, as a start would.
         Notes::of(&directory).for_start(self.config.all_groups())?;
+        // The incarnation is the random id of the data directory. The inventory lists its files.
         let (incarnation, reader) = (directory.store(), log.reader());
         let has_inventory = directory.has_inventory().map_err(opening::open_error)?;
         let reports = (0..).zip(&mut groups).map(|(number, stored)| {
             self.verify_group(GroupId::new(number), stored, &reader, incarnation, has_inventory)
         });
         let reports = reports.collect::<Result<_, _>>()?;
+        // Run the startup checks that refuse a build which would lose stored fields or results.
         Edits::of(&directory, self.config)?.rehearse(&groups, self.machine)?;
         drop((groups, log, directory));
         Ok(reports)

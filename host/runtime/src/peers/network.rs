@@ -1,4 +1,4 @@
-//! Connects the rounds to the transport.
+//! Connects the node's event loop, whose passes are called *rounds*, to the transport.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -116,12 +116,13 @@ impl Network {
         self.liveness.admits_hint(node, now)
     }
 
-    /// See [`Liveness::overdue_at`].
+    /// Returns the earliest time at which a peer's heartbeat becomes overdue. See
+    /// [`Liveness::overdue_at`].
     pub(crate) fn overdue_at(&self) -> Option<Duration> {
         self.liveness.overdue_at()
     }
 
-    /// See [`Liveness::take_overdue`].
+    /// Returns a peer whose heartbeat has newly become overdue. See [`Liveness::take_overdue`].
     pub(crate) fn take_overdue(&mut self, now: Duration) -> Option<NodeId> {
         self.liveness.take_overdue(now)
     }
@@ -181,11 +182,13 @@ impl Network {
         self.snapshots.send(group_id(group), to, index, head);
     }
 
+    /// Returns whether the group has received a complete snapshot that is not installed yet.
     pub(crate) fn has_staged_snapshot(&self, group: usize) -> bool {
         self.snapshots.has_staged(group_id(group))
     }
 
-    /// See [`Snapshots::await_without_room`].
+    /// Prepares a group that is out of disk space to receive a snapshot. See
+    /// [`Snapshots::await_without_room`].
     pub(crate) fn await_snapshot(&self, group: usize) {
         self.snapshots.await_without_room(group_id(group));
     }
@@ -296,8 +299,11 @@ async fn inspected(
 
 #[async_trait]
 impl Inbound for Receiver {
+    /// Decodes and checks a message from a peer, and passes it to the event loop. Waits while too
+    /// many bytes from this channel are queued there.
     async fn message(&self, from: NodeId, channel: Channel, message: Bytes) {
         let Ok((group, packet)) = Packet::decode(&message) else {
+            // The message is not a packet of a group. It may report a disk problem.
             match DiskCondition::decode(&message) {
                 // A Byzantine node could falsely report another peer as lagging. Validators need no
                 // such report, because they see each other's progress themselves.
@@ -312,11 +318,14 @@ impl Inbound for Receiver {
             return;
         };
         let Some(inspector) = self.inspectors.get(group.number() as usize) else { return };
+        // Take one permit per byte. The event loop returns them when it has handled the packet.
         let (_, capacity) =
             self.capacity.iter().find(|(of, _)| *of == channel).expect("every channel has a limit");
         let share = u32::try_from(message.len().clamp(1, WAITING_BYTES_MAX))
             .expect("clamped to fit in u32");
         let Ok(permit) = Arc::clone(capacity).acquire_many_owned(share).await else { return };
+        // The driver's inspector checks the packet before it is queued. A large packet is checked
+        // on a blocking thread, except on a node in lockstep, which uses no such threads.
         let is_inline = message.len() <= INLINE_INSPECTION_BYTES_MAX || self.inbox.is_lockstep();
         let Some(packet) =
             inspected(inspector.as_ref(), from, packet, is_inline, &self.runtime).await

@@ -95,8 +95,11 @@ impl Snapshots {
         side.is_ok_and(|it| matches!(*it.incoming(), Incoming::Staged(_) | Incoming::Installing(_)))
     }
 
-    /// Like [`lose_state`](Self::lose_state), for a group that is out of disk space. The snapshot
-    /// need not leave the usual free space for the log, because it replaces that log.
+    /// Prepares a group that is out of disk space to receive a snapshot.
+    ///
+    /// As after [`lose_state`](Self::lose_state), the group accepts even a snapshot at the index of
+    /// its own checkpoint. The snapshot need not leave the usual free space for the log, because it
+    /// replaces that log.
     pub(crate) fn await_without_room(&self, group: GroupId) {
         self.lose_state(group);
         if let Ok(side) = self.shared.group(group) {

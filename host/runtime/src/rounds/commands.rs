@@ -1,4 +1,6 @@
-//! The first step of a round: passes the commands to the cores.
+//! The first step of a *round*, one pass of the node's event loop: passes each command to the
+//! *core* of its group, which is the group's logic without I/O. Waking a group schedules its core
+//! to run.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +19,9 @@ use crate::rounds::peer_reports::Report;
 use crate::threads::command::{Command, ForGroup, NoCut, Proposed};
 
 impl Rounds {
-    /// Stops a group that has just restored a snapshot which this program must not use.
+    /// If the group has just restored a snapshot, checks it against this build's replicated types.
+    /// Stops the group if the build would lose stored fields, or needs fields that the snapshot
+    /// lacks.
     fn check_snapshot(&mut self, group: usize) {
         let GroupSlot { core, effects, .. } = &mut self.groups[group];
         let Some(guard) = &self.edits else { return };
@@ -30,6 +34,7 @@ impl Rounds {
         }
     }
 
+    /// Handles one command from a client, a peer or a worker thread.
     pub(super) fn handle(&mut self, now: Duration, command: Command) {
         if let Some(time) = &mut self.runtime_time {
             time.finished(&command);
@@ -43,10 +48,12 @@ impl Rounds {
             }
             Command::Group(group, command) => {
                 self.schedule.wake(group);
+                // Do the node-wide bookkeeping first. The group itself gets the command below.
                 match command {
                     ForGroup::Durable(seq) => {
                         self.fitness.flushes.durable(self.fitness.now, group, seq)
                     }
+                    // `now` stands still while the computer is suspended, but staleness must not.
                     ForGroup::Read(Consistency::Bounded(_), ..) => {
                         self.groups[group].core.set_suspended(now, self.clock.suspended());
                     }
@@ -55,6 +62,8 @@ impl Rounds {
                     }
                     ForGroup::Decided(..) | ForGroup::Rewind(..) => self.prepare_log_read(),
                     ForGroup::Checkpointed(..) => {
+                        // Keep the log while a backup reads it, or it is the only intact copy of
+                        // the state. Then have the disk space divided again (`expire`).
                         let is_held = self.shared.log_holds.load(Ordering::SeqCst) > 0
                             || self.shared.status_cache().needs_log.contains(&group);
                         self.groups[group].core.hold_log(is_held);
@@ -79,7 +88,9 @@ impl Rounds {
                     self.continue_close(now, group);
                 }
             }
+            // One call with frames for several groups always goes through the queue of held calls.
             Command::ProposeSpread(parts, deadline) => self.hold(now, parts, deadline),
+            // A proposal waits until its namespace has moved to another group.
             Command::Park(call) => self.parked.add(call),
             Command::Packet(from, group, packet, permit) => {
                 if let Some(network) = &mut self.network
@@ -101,8 +112,10 @@ impl Rounds {
                     let slot = &mut self.groups[group];
                     slot.core.packet(now, from, packet, &mut slot.effects);
                 }
+                // The packet no longer counts against the limit of queued bytes.
                 drop(permit);
             }
+            // A backup needs a *cut*: the positions of all groups at one instant.
             Command::Cut(router, responder) => {
                 self.prepare_log_read();
                 let cuts = self.groups.iter().map(|slot| {
@@ -111,6 +124,7 @@ impl Rounds {
                     slot.core.cut(now).map_err(no_cut)
                 });
                 let cuts: Result<_, _> = cuts.collect();
+                // A cut is *torn* if it has a namespace's move in one group but not in the other.
                 let torn = router.and_then(|router| router.torn_move());
                 // A send fails only if the caller has stopped waiting.
                 let _ = responder.send(cuts.map(|cuts| (cuts, torn)));
@@ -129,6 +143,8 @@ impl Rounds {
         }
     }
 
+    /// Passes a proposal to its group. While disk space is short, it goes to the queue of held
+    /// calls instead.
     #[inline]
     fn propose(&mut self, now: Duration, group: usize, proposed: Proposed, deadline: Duration) {
         if self.fitness.is_full() {
@@ -139,6 +155,8 @@ impl Rounds {
         self.groups[group].propose(proposed, deadline);
     }
 
+    /// Adds a call to the queue in which calls wait until their groups can take them, or `deadline`
+    /// passes. Each of the `parts` has the index of a group, and the call's frames for that group.
     fn hold(&mut self, now: Duration, parts: Vec<(usize, Proposed)>, deadline: Duration) {
         let Self { groups, schedule, shared, .. } = self;
         self.held.add(now, parts, deadline, Groups { slots: groups, schedule, shared });

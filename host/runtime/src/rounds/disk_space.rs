@@ -25,8 +25,13 @@ impl Rounds {
         }
     }
 
+    /// Records whether the node lacks disk space, and whether the next checkpoints should end that.
+    ///
+    /// `is_log_full` says that a log write is blocked. `is_refusing` says that the disk space
+    /// policy takes no ordinary writes.
     #[cold]
     fn note_shortage(&mut self, is_log_full: bool, is_refusing: bool) {
+        // A log that is out of file descriptors looks full too, but no checkpoint helps it.
         let lacks_descriptors = is_log_full && !is_refusing && self.files.log.lacks_descriptors();
         self.shared.status_cache().lacks_descriptors = lacks_descriptors;
         let is_passing = self.room.as_ref().is_some_and(|room| room.actions.checkpoints_suffice);
@@ -40,7 +45,9 @@ impl Rounds {
         }
     }
 
-    /// Reserves space for a snapshot, and requests one once the peers have left this node behind.
+    /// Applies the latest verdict on this node's lack of disk space. Keeps or frees the reserve for
+    /// receiving a snapshot, and requests a snapshot once the peers have long continued without
+    /// this node.
     ///
     /// Catching up through the log may be impossible: the state may have been too large for this
     /// disk at some point, and have shrunk since.
@@ -53,6 +60,7 @@ impl Rounds {
         let is_log_full = self.files.log.is_full();
         for (group, slot) in self.groups.iter_mut().enumerate() {
             let is_log_stuck = is_log_full && self.fitness.flushes.awaits(group);
+            // Unless a snapshot has already arrived, let a blocked group ask its peers for one.
             if !network.has_staged_snapshot(group)
                 && slot.core.skip_to_snapshot(is_log_stuck, room.is_checkpoint_stuck(group))
             {

@@ -1,4 +1,7 @@
 //! One group of a node: its core, and the callers and subscribers that wait for it.
+//!
+//! The *core* is the group's logic without I/O. A *turn* is one run of the core, which leaves its
+//! answers and other output in `effects`. A *chunk* is a list of frames for one subscriber.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -34,6 +37,7 @@ impl GroupSlot {
         }
     }
 
+    /// Passes the frames of one call to the core, which answers the caller by `deadline`.
     #[inline]
     pub(crate) fn propose(&mut self, proposed: Proposed, deadline: Duration) {
         let Self { core, effects, .. } = self;
@@ -138,6 +142,8 @@ impl GroupSlot {
     /// Sends the answers and subscription events of the last turn.
     pub(crate) fn answer(&mut self, now: Duration) {
         let Self { core, effects, subscribers, progress_at, .. } = self;
+        // `send` answers a caller, and returns a value only for a new subscription. Its recipient
+        // is `None` if the subscriber has already stopped waiting.
         for begun in effects.answers.drain(..).filter_map(send) {
             match begun {
                 (id, Some(recipient)) => drop(subscribers.insert(id, recipient)),
@@ -146,7 +152,9 @@ impl GroupSlot {
         }
         for chunk in effects.chunks.drain(..) {
             if chunk.frames.is_empty() {
-                // All groups choose the next full second, so that one call of a handler serves all.
+                // Only the cursor has advanced, which the handler may learn later. All groups
+                // choose the next full second, so that one call of a handler reports all their
+                // cursors.
                 progress_at.get_or_insert_with(|| Duration::from_secs(now.as_secs() + 1));
             }
             let id = chunk.subscription;
@@ -154,6 +162,7 @@ impl GroupSlot {
             let replies = wanting.and_then(|_| core.replies(&chunk.frames));
             notify(core, subscribers, id, SubscriptionEvent::Chunk(chunk, replies));
         }
+        // Notify and forget the subscriptions that have ended.
         for (id, over) in effects.over.drain(..) {
             notify(core, subscribers, id, SubscriptionEvent::Over(over));
             subscribers.remove(&id);

@@ -54,6 +54,8 @@ impl Forwards {
     }
 
     /// Returns the total size of the undecided forwards that are each smaller than `bytes`.
+    ///
+    /// A forward is one packet of frames. It is undecided while any of its frames is `left`.
     pub(super) fn bytes_below(&self, bytes: usize) -> usize {
         self.queue.iter().filter(|it| it.left > 0 && it.bytes < bytes).map(|it| it.bytes).sum()
     }

@@ -135,6 +135,7 @@ pub(super) enum StoredSessionError {
     IdLength,
     #[error(transparent)]
     Malformed(#[from] msgpack::DecodeError),
+    /// The serial numbers of the session's frames are not in ascending order.
     #[error("its serials are not in order")]
     Unordered,
 }

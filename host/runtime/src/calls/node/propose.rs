@@ -85,8 +85,11 @@ impl HostNode {
         frame.shard.address().is_some() || self.routing.must_wait(frame)
     }
 
-    /// Checks the address of a frame, and waits while its namespace is moving. Returns `false` if
-    /// the call times out.
+    /// Waits while the namespace of `frame` is moving to another group. Fails if the frame is
+    /// addressed to a group that has never had the namespace.
+    ///
+    /// `call` has the start time and the deadline of the call. Returns `false` if the call times
+    /// out.
     async fn await_move(
         &self,
         frame: &Frame,
@@ -114,6 +117,7 @@ impl HostNode {
             if self.clock.now() >= call.1 {
                 return Ok(false);
             }
+            // Leave the call with the event loop, which wakes it when the move may have ended.
             let (waker, woken) = oneshot::channel();
             let (router, frame) = (Arc::clone(router), Box::new(frame.clone()));
             let park = Command::Park(ParkedCall { router, frame, deadline: call.1, waker });

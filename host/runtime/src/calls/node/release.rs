@@ -13,10 +13,12 @@ use quorate_replicator::{
 use super::HostNode;
 use crate::threads::command::ForGroup;
 
+/// The reason for refusing a release on a node whose state machine keeps no frames.
 const KEEPS_NONE: &str = "this node keeps no frames to release; only `Stateless` does, and other \
                           state machines trim their log by themselves";
 
 impl HostNode {
+    /// Makes all nodes delete the kept frames up to `cursor`, and waits for the decisions.
     pub(super) async fn release_frames(
         &self,
         cursor: &Cursor,
@@ -28,11 +30,13 @@ impl HostNode {
         }
         cursor.positions().try_for_each(|position| self.existing(position.group).map(drop))?;
         let call @ (_, deadline) = self.begin_call(within);
-        // Check all groups first, so that an invalid cursor releases nothing.
+        // Check all groups first, so that an invalid cursor releases nothing. A proposal is
+        // addressed to a namespace (`shard`), so use one from each group.
         let shards = self.shard_of_each_group();
         let checks = shards.iter().map(|shard| self.checked_release(shard, cursor, call));
         let releases: Vec<_> = join_all(checks).await.into_iter().collect::<Result<_, _>>()?;
 
+        // Propose the releases in a temporary session, which makes retries safe.
         let this = self.this.upgrade().expect("the caller has a reference");
         let session = Session::new(this).map_err(|error| refused(error.to_string()))?;
         let left = deadline.saturating_sub(self.clock.now());
@@ -43,6 +47,8 @@ impl HostNode {
 
     /// Checks the part of `cursor` for the group of `shard`. Returns `shard` and the position to
     /// release, or `None` if that group has nothing to release.
+    ///
+    /// `call` has the start time and the deadline of the call.
     async fn checked_release<'a>(
         &self,
         shard: &'a ShardKey,
@@ -54,8 +60,10 @@ impl HostNode {
             return Ok(None);
         }
         // Catch up first: the cursor may come from a subscriber on a node that is further ahead.
-        let now = self.barrier(group, Consistency::Linearizable, call).await.map_err(unfinished)?;
-        let position = cursor.position(group).unwrap_or(now);
+        let end = self.barrier(group, Consistency::Linearizable, call).await.map_err(unfinished)?;
+        // A cursor that starts "from now" has no position, and releases everything up to the end.
+        let position = cursor.position(group).unwrap_or(end);
+        // Batches are numbered from 1, so no frame precedes this position.
         if position.index == 0 {
             return Ok(None);
         }
@@ -65,6 +73,7 @@ impl HostNode {
     }
 }
 
+/// Returns the error for a release that did not complete, and may have taken effect in part.
 fn unfinished(cause: impl Display) -> AdminError {
     AdminError::Unfinished { reason: cause.to_string() }
 }

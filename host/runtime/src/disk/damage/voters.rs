@@ -26,7 +26,7 @@ pub(super) fn read(inventory: &Inventory) -> io::Result<Option<Powers>> {
     inventory.read(NAME)?.map(parse).transpose()
 }
 
-/// A failed write of the file.
+/// A failed write of the file `VOTERS`.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {NAME}: {0}")]
 pub(super) struct VotersNotStored(#[source] io::Error);

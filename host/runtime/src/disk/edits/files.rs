@@ -1,4 +1,7 @@
 //! Names, reads and removes the files that guard a data directory against code changes.
+//!
+//! A *results file* has the values that a single node has computed since its last checkpoint, so
+//! that a new build does not recompute them differently.
 
 use std::io;
 
@@ -22,6 +25,7 @@ pub(super) fn is_record(name: &str) -> bool {
     name.starts_with(RESULTS) || name.ends_with(drops::SUFFIX)
 }
 
+/// Returns the name of a group's results file. That of the first group has no suffix.
 pub(super) fn results_file(group: GroupId) -> String {
     if group.number() == 0 { RESULTS.into() } else { format!("{RESULTS}.{group}") }
 }

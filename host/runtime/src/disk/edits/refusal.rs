@@ -1,4 +1,9 @@
 //! The error messages for a refused build or refused data, and the ids that override them.
+//!
+//! An `Edit` says how a type in this build differs from its stored values, as sets of field paths:
+//! `lost` fields are unknown to the build, `unwritten` ones are read but not written back, and
+//! `filled` ones are missing from the data. The operator accepts a loss by giving its *override*
+//! id.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +12,17 @@ use quorate_replicator::application::Edit;
 
 use super::files::CONSENT;
 
-/// How many paths a message names.
+/// The most field paths that one message lists.
 const NAMED_MAX: usize = 8;
 
-/// Returns the override id for exactly this code change.
+/// Returns the override id for exactly this code change: the type's name, and a short hash of its
+/// schema and the affected fields. An old override therefore cannot allow another loss.
+///
+/// `dropped_for` is the version of the type that has dropped needed fields, if there is one.
 pub(super) fn override_id(edit: &Edit, dropped_for: Option<u32>) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&edit.shape.to_le_bytes()).update(&dropped_for.unwrap_or(0).to_le_bytes());
+    // A zero byte ends each path, and an empty path separates the lost fields from the filled ones.
     for path in edit.lost.union(&edit.unwritten).chain([&String::new()]).chain(&edit.filled) {
         hasher.update(path.as_bytes()).update(&[0]);
     }
@@ -32,6 +41,8 @@ pub(super) fn of_program(edit: &Edit, is_alone: bool, ids: &BTreeSet<String>) ->
             named(&edit.unwritten)
         );
     }
+    // `alias` writes the new name, which peers with the old build could not read. `rename` keeps
+    // writing the old one.
     let attribute = if is_alone { "alias" } else { "rename" };
     format!(
         "this program would lose the stored field {} of type `{name}`. To drop the data this once, \
@@ -44,13 +55,17 @@ pub(super) fn of_program(edit: &Edit, is_alone: bool, ids: &BTreeSet<String>) ->
 
 /// Returns the message for data that lacks a field which this build needs. `dropped_for` is the
 /// version of the type that has dropped the field, if that is known.
+///
+/// A node that `is_alone` can go on without the data, with the overrides `ids`. A member of a
+/// cluster must instead fetch a snapshot from a leader that still has the fields.
 pub(super) fn of_data(
     (group, edit, dropped_for): (GroupId, &Edit, Option<u32>),
     is_alone: bool,
     ids: &BTreeSet<String>,
 ) -> String {
     let name = edit.name;
-    let (cause, innocent) = match dropped_for {
+    // `hint` covers a harmless cause: the old build omitted the field only because it was empty.
+    let (cause, hint) = match dropped_for {
         Some(version) => {
             (format!("version {version} of type `{name}` has dropped stored fields"), "")
         }
@@ -66,14 +81,16 @@ pub(super) fn of_data(
         true => format!("to go on without that data, {}", add_override(ids)),
         false => format!("run `quorate repair --group {group}` while a node that has them leads"),
     };
-    format!("in {group}, {cause}; run that program again, or {way_out}{innocent}")
+    format!("in {group}, {cause}; run that program again, or {way_out}{hint}")
 }
 
+/// Returns the part of a message that tells the operator how to give the overrides `ids`.
 fn add_override(ids: &BTreeSet<String>) -> String {
     let ids = Vec::from_iter(ids.iter().map(String::as_str)).join(",");
     format!("add the override \"{ids}\" to the file {CONSENT} in the data directory")
 }
 
+/// Lists the first few field paths for a message, each cut to 200 characters.
 fn named(paths: &BTreeSet<String>) -> String {
     Vec::from_iter(paths.iter().take(NAMED_MAX).map(|path| format!("`{path:.200}`"))).join(", ")
 }

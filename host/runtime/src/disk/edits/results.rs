@@ -1,4 +1,5 @@
-//! The file `RESULTS`, in which a single node keeps the newest [`Results`] of a group.
+//! The file `RESULTS`, in which a single node keeps the newest [`Results`] of a group: the values
+//! that commands have changed since the checkpoint. A new build adopts them instead of its own.
 //!
 //! ```text
 //!   | owner | slot | slot |    each part: CRC-32, length as u32 LE, MessagePack; at fixed offsets
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{remove, results_file};
 
+/// The space for each of the file's three parts: the largest values, plus a margin for the rest.
 const PART_BYTES: usize = RESULTS_BYTES_MAX + 4096;
 
 /// The header of the file, which identifies the build and boot that write the slots. This is
@@ -28,7 +30,9 @@ const PART_BYTES: usize = RESULTS_BYTES_MAX + 4096;
 pub(super) struct Owner {
     /// The id of the data directory. A recovery changes it, which invalidates the file.
     pub(super) store: [u8; 16],
+    /// A hash of the executable and of its replicated types.
     pub(super) build: u64,
+    /// The id of the operating system's boot. After a reboot, unflushed slots may be lost.
     pub(super) boot: String,
     /// The index of the checkpoint from which this build first started.
     pub(super) since: Index,
@@ -47,15 +51,20 @@ pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Ow
     let mut parts = file.unwrap_or_default().chunks(PART_BYTES);
     let owner = parts.next().and_then(decode::<Owner>);
     let newest = parts.filter_map(decode::<Results>).max_by_key(|it| it.index);
+    // A file from another data directory (`store`) counts as absent.
     let is_absent = file.is_none() || owner.as_ref().is_some_and(|it| it.store != own.store);
     let (taken, replayable) = match (owner, newest) {
         // No results belong to this log, so all of it may be replayed. It comes from an older
         // release, a member of a cluster or a recovery.
         _ if is_absent => (None, 0..Index::MAX),
+        // The same build has restarted. It may replay all that it ran itself, and adopts again what
+        // it inherited from the build before.
         (Some(owner), _) if owner.build == own.build => {
             own.since = own.since.min(owner.since);
             (owner.inherited, owner.since + 1..Index::MAX)
         }
+        // Another build wrote the file. Adopt its newest results, which replace whatever the replay
+        // computes after `slot.base`.
         (Some(owner), Some(slot)) if slot.index <= end => {
             // Batches after the slot were never acknowledged, so replaying them is safe. After a
             // reboot that is not certain, because a newer slot may have been lost.
@@ -63,8 +72,11 @@ pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Ow
             let replayable = slot.base + 1..until;
             (Some(slot), replayable)
         }
+        // The file is corrupt, lacks results, or is ahead of the log. No command may run again.
         _ => (None, 0..0),
     };
+    // Results that the checkpoint already contains, or that the log does not reach, are not
+    // adopted.
     own.inherited = taken.filter(|taken| checkpoint < taken.index && taken.index <= end);
     (Past { taken: own.inherited.clone(), replayable, end }, own)
 }
@@ -74,6 +86,7 @@ pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Ow
 pub(crate) struct ResultsFile {
     root: Arc<dyn Disk>,
     name: String,
+    /// The header, which identifies this build and boot.
     owner: Owner,
     /// The open file, and the slot written last (1 or 2). `None` until this process has replaced
     /// the file.
@@ -85,8 +98,11 @@ impl ResultsFile {
         Self { root, name: results_file(group), owner, open: None }
     }
 
-    /// Stores `results`. With `None`, it removes the file, because the node is no longer alone.
-    /// After an error, the file may be stale.
+    /// Stores `results`. With `None`, it removes the file: the node now has peers, and so records
+    /// no results.
+    ///
+    /// A failed write only logs a warning and discards the stored results. If even that fails, this
+    /// returns the error, and the file may be stale.
     pub(crate) fn keep(&mut self, results: Option<&Results>) -> io::Result<()> {
         let open = self.open.take();
         let Some(results) = results else { return remove(&*self.root, &self.name) };
@@ -102,16 +118,21 @@ impl ResultsFile {
         })
     }
 
+    /// Writes `results` to the older of the two slots, so that a torn write leaves the newer one
+    /// intact. `open` has the file and the slot written last. Without it, this replaces the whole
+    /// file.
     fn write(
         &mut self,
         results: &Results,
         open: Option<(Box<dyn DiskFile>, u64)>,
     ) -> io::Result<()> {
+        // No values have changed, and none were left out since this build started.
         let is_unused = results.values.is_empty() && results.base <= self.owner.since;
         let is_missing =
             || self.root.open(&self.name, OpenMode::Read).is_err_and(|it| it.kind() == NotFound);
         self.open = match open {
             Some((file, last)) => {
+                // Alternate between parts 1 and 2. Part 0 is the header.
                 let slot = 3 - last;
                 file.write_at(slot * PART_BYTES as u64, &encode(results))?;
                 Some((file, slot))
@@ -130,12 +151,14 @@ impl ResultsFile {
     }
 }
 
+/// Encodes the header or a slot, preceded by its CRC and its length.
 fn encode(part: &impl Serialize) -> Vec<u8> {
     let body = rmp_serde::to_vec(part).expect("a part has only plain data");
     let head = [crc32fast::hash(&body), body.len() as u32].map(u32::to_le_bytes);
     [head.as_flattened(), &body].concat()
 }
 
+/// Decodes the header or a slot, and ignores the padding after it. Returns `None` if it is corrupt.
 fn decode<T: DeserializeOwned>(part: &[u8]) -> Option<T> {
     let (crc, rest) = part.split_first_chunk()?;
     let (length, rest) = rest.split_first_chunk()?;

@@ -1,4 +1,4 @@
-//! Decides who gets the disk. It has no clock and does no I/O.
+//! Divides the disk between checkpoints and the log, without I/O. *Spares* are empty log segments.
 //!
 //! ```text
 //!   |<--------------------------------- capacity --------------------------------->|
@@ -110,16 +110,21 @@ pub(crate) struct GroupActions {
     pub(crate) revokes_pins: bool,
 }
 
-/// Decides for all groups of a node. `shares` returns the log segments in which a group has
-/// entries. It is called only if space is not ample.
+/// Decides how large the log may grow, and which groups must checkpoint or trim their log.
+///
+/// `demands` has the space that each group needs. `shares` returns the log segments in which a
+/// group has entries, and is called only if space is not ample. A segment's *age* is 0 for the
+/// newest one.
 pub(crate) fn decide(
     volume: &Volume,
     demands: &[Demand],
     shares: impl Fn(usize) -> Vec<SegmentShare>,
 ) -> Actions {
+    // On a very tight disk, plan with one spare segment less.
     let forgoes_a_spare = Budget::of(volume, demands).must_forgo_a_spare();
     let volume = &Volume { spares: volume.spares - u64::from(forgoes_a_spare), ..*volume };
     let (budget, Volume { spares, log, .. }) = (Budget::of(volume, demands), *volume);
+    // How many of the oldest segments should be freed.
     let release = budget.segments_to_release();
     let mut actions = Actions {
         limit: budget.limit(release),
@@ -128,6 +133,7 @@ pub(crate) fn decide(
         allows_rewrites: budget.allows_rewrites(),
         counts_pages: volume.capacity.is_some() && !budget.is_roomy,
         checkpoints_suffice: false,
+        // Essential writes, such as deletes, need one spare left, unless only one is configured.
         allows_essential: log.spares >= spares.saturating_sub(1).min(1),
         space: budget.metrics(),
     };
@@ -141,15 +147,21 @@ pub(crate) fn decide(
 
     let group = |(number, demand): (usize, &Demand)| GroupLog::new(*demand, shares(number), volume);
     let groups = Vec::from_iter(demands.iter().enumerate().map(group));
-    // The segments that no trim can free now.
+    // Space is tight. Count the segments that no trim can free now: from the newest one back to the
+    // oldest that some group still needs.
     let held = 1 + groups.iter().map(|it| it.age_above(it.yields_through)).max().unwrap_or(0);
     actions.space.missing_bytes = budget.missing(held);
     let is_refusing = actions.space.missing_bytes > 0;
+    // Count the segments that would remain even after checkpoints have covered the whole log. If
+    // those fit, writes only have to wait for the checkpoints.
     let kept = 1 + groups.iter().map(|it| it.age_above(it.unneeded_through)).max().unwrap_or(0);
-    // Growth is only an estimate until a checkpoint has stored it, and a trim may let one through.
+    // That calculation leaves out the growth of the states, which is only an estimate until a
+    // checkpoint has stored it. A checkpoint that has hit a full disk counts only if no trim can
+    // free a segment for it.
     let is_stuck = budget.is_stuck && held >= log.segments;
     let settled = Budget { peaks: budget.peaks - budget.growth, is_stuck, ..budget };
     actions.checkpoints_suffice = settled.missing(kept) == 0 && !log.is_disk_full;
+    // For the metrics, find out what keeps the oldest segment from being freed.
     if release > 0 || is_refusing {
         let first = |group: &&GroupLog| group.shares.first().map(|it| (it.age, it.bytes));
         actions.space.log_holder = groups.iter().max_by_key(first).and_then(|it| it.holder(volume));
@@ -157,18 +169,21 @@ pub(crate) fn decide(
 
     let oldest = log.segments.saturating_sub(1);
     let limit = &mut actions.limit;
-    // A few retained records of a quiet group must not keep the segments of the busy ones.
+    // A few retained records of a quiet group must not keep the segments of the busy ones. If only
+    // such records hold the oldest segment, tell the log that it is short of space.
     limit.is_short |= groups.iter().any(|it| {
         it.age_above(it.yields_through) == oldest && it.age_above(it.demand.core.covered) < oldest
     });
-    // A validator's last height survives a trim, so the log must copy it to a new segment before it
-    // can free the old one. Lend the log that space from the checkpoint reserve, unless a
-    // checkpoint is already waiting for space.
+    // A validator's records of its latest batch survive a trim, so the log must copy them to a new
+    // segment before it can free the old one. Lend the log that space from the checkpoint reserve,
+    // unless a checkpoint is already waiting for space.
     let trim_suffices = held < log.segments && held + spares <= limit.files_max;
     if log.spares == 0 && release > 0 && !budget.is_stuck && trim_suffices {
         (limit.files_max, limit.lent_files) = (limit.files_max.saturating_add(spares), spares);
     }
 
+    // Each group must give up its entries in the segments to be freed, up to the index `through`.
+    // If no checkpoint has `covered` them yet, it needs one now.
     let for_group = |group: &GroupLog| {
         let released = group.shares.iter().filter(|it| it.age + release > oldest);
         let through = released.map(|it| it.last).max().unwrap_or(0);
@@ -269,15 +284,19 @@ struct Budget<'a> {
 }
 
 impl<'a> Budget<'a> {
+    /// Sums up the `demands` of all groups, and computes the space that remains for the log.
     fn of(volume: &'a Volume, demands: &[Demand]) -> Self {
         let sum = |part: fn(&Demand) -> u64| demands.iter().map(part).fold(0, u64::saturating_add);
         // A long log has unapplied entries that may enlarge the state, so set some space aside.
         let headroom = volume.log.segments.saturating_sub(USUAL_SEGMENTS).min(SLACK_SEGMENTS);
         let capacity = volume.capacity.unwrap_or(u64::MAX);
         let capacity = capacity.saturating_sub(headroom * volume.segment_bytes);
+        // The size that all checkpoint files may reach with their next checkpoints.
         let peaks = sum(Demand::peak);
         let log_room = capacity.saturating_sub(peaks);
         let usual = volume.log.bytes + USUAL_SEGMENTS * volume.segment_bytes;
+        // Space is plentiful if, beside a log with its usual growth, the checkpoint files would fit
+        // twice more.
         let is_roomy =
             volume.capacity.is_some() && log_room.saturating_sub(usual) / 2 >= peaks.max(1);
         Self {
@@ -286,6 +305,7 @@ impl<'a> Budget<'a> {
             files: sum(|demand| demand.file.file_bytes),
             peaks,
             growth: peaks - sum(|demand| demand.file.peak_bytes(0)),
+            // Only the part of a file beyond three times its live data counts as reclaimable.
             waste: sum(|demand| demand.file.file_bytes.saturating_sub(3 * demand.file.tree_bytes)),
             pinned: sum(Demand::pinned_gain),
             log_room,
@@ -300,10 +320,11 @@ impl<'a> Budget<'a> {
         self.peaks - self.files
     }
 
-    /// Returns whether the log must do with one spare segment less.
+    /// Returns whether the log must do with one spare (empty segment) less than configured.
     ///
-    /// Even a checkpoint of deletes can grow its file into the space of a spare, and the file does
-    /// not shrink again. The log accepts that loss while the next checkpoints need little space.
+    /// Even a checkpoint that only stores deletes can grow its file into the space of a spare, and
+    /// the file does not shrink again. The log would then lack its minimum space for good. It drops
+    /// a spare instead, if one remains and the next checkpoints need at most half a segment.
     fn must_forgo_a_spare(&self) -> bool {
         self.volume.spares > 1
             && self.reserve() <= self.volume.segment_bytes / 2

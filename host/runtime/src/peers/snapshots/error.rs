@@ -1,4 +1,7 @@
 //! Why a snapshot was not sent, received or installed.
+//!
+//! A snapshot is a checkpoint that is sent to a lagging peer. It is *staged* once it has arrived
+//! completely, and *installed* once it has replaced the receiver's state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,10 +42,11 @@ pub enum TransferError {
     /// A checkpoint at this index has replaced the one to send.
     #[error("the newest checkpoint is now at index {0}")]
     Outdated(Index),
-    /// The export of a database has expired, and its checkpoint has no content to send.
+    /// The newest checkpoint has only the log position of the application's database, and no
+    /// content to send. The *export*, a checkpoint with the content, has expired.
     #[error("the newest checkpoint is now only the position of the database")]
     OnlyPosition,
-    /// Other outgoing transfers have held all permits for too long.
+    /// The node has been at its limit of outgoing transfers for too long.
     #[error("other snapshots are being sent; retry later")]
     SendingOthers,
     /// No byte was sent for this long.

@@ -1,4 +1,4 @@
-//! Sending snapshots.
+//! Sends a checkpoint to a lagging peer as a snapshot, when the group's consensus engine asks.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -31,8 +31,11 @@ const READ_BACK_PER_SECOND: u64 = 16 << 20;
 /// report, and would otherwise spin.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// See [`Snapshots::send`](super::Snapshots::send).
+/// Starts a task that sends the checkpoint at `index` to the peer `to`, and reports the outcome. It
+/// replaces a running transfer of this group to that peer. `head` is the engine's message that goes
+/// with the snapshot. See [`Snapshots::send`](super::Snapshots::send).
 pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Index, head: Bytes) {
+    // Pin the checkpoint, so that it stays unchanged during the transfer.
     let begun = shared.group(group).and_then(|side| {
         let pin = pin(&side, index, shared.config.has_databases)?;
         let head = SnapshotOffer { group, index, head }.encode()?;
@@ -48,17 +51,20 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
     let (cancel, cancelled) = oneshot::channel();
     let sent = Arc::clone(&sending.sent);
     let outgoing = Outgoing::new(index, Arc::clone(&sent), cancel);
-    // Do not report the replaced transfer: the engine would mistake that for this one's outcome.
+    // Dropping the replaced transfer cancels it. It is not reported: the engine would mistake that
+    // report for this transfer's outcome.
     drop(shared.state().sending.insert((group, to), outgoing));
     let owner = Arc::clone(shared);
     shared.spawn(async move {
-        // After a panic of the transport, the engine would wait for the outcome forever.
+        // Turn a panic of the transport into an error. Otherwise the task would end without a
+        // report, and the engine would wait for it forever.
         let mut running = Box::pin(sending.run(&owner));
         let running = poll_fn(move |context| {
             catch_panic(|| running.as_mut().poll(context).map_err(Box::new)).unwrap_or_else(
                 |panic| Poll::Ready(Err(Box::new(TransferError::SendPanicked(panic)))),
             )
         });
+        // Delay the report of a repeated failure, because the engine retries at once.
         let paced = async {
             let outcome = running.await;
             if outcome.is_err() && owner.state().problems.contains_key(&(group, to)) {
@@ -73,6 +79,8 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
         };
         {
             let mut state = owner.state();
+            // Remove the entry only if no newer transfer has replaced it. The shared byte counter
+            // `sent` identifies this transfer.
             let mine = state.sending.get(&(group, to));
             if mine.is_some_and(|outgoing| Arc::ptr_eq(&outgoing.sent, &sent)) {
                 state.sending.remove(&(group, to));

@@ -88,14 +88,19 @@ impl Shared {
     }
 
     /// Checks that writing `bytes` of a snapshot leaves enough disk space for the log.
+    ///
+    /// `side` is the receiving group. A failure also records how many bytes are missing, so that
+    /// the node can free them.
     pub(super) fn check_free_space(
         &self,
         side: &GroupSide,
         bytes: u64,
     ) -> Result<(), TransferError> {
         let is_stuck = side.is_stuck.load(Ordering::Relaxed);
-        // A group that is out of space needs a margin of half the snapshot's size. A snapshot that
-        // barely fits would leave no space for a later, smaller one.
+        // Usually `free_bytes_min` must remain. A group that is out of space (`is_stuck`) needs
+        // only a quarter of that, because the snapshot replaces its log. But it also needs half the
+        // snapshot's size: a snapshot that barely fits would leave no space for a later, smaller
+        // one.
         let least = self.config.free_bytes_min;
         let needed = bytes.saturating_add(if is_stuck { bytes / 2 + least / 4 } else { least });
         let Some(free) = side.store()?.free_bytes().filter(|free| *free < needed) else {

@@ -1,4 +1,7 @@
 //! Reports, installs or discards a snapshot that has arrived.
+//!
+//! A snapshot is *staged* while it is completely on disk, but has not yet replaced the group's
+//! state.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,11 +25,15 @@ pub(super) fn report_staged(shared: &Shared, side: &GroupSide, id: u128, head: B
     shared.notify(side.group, report);
 }
 
-/// See [`Snapshots::is_current`](super::Snapshots::is_current).
+/// Returns `false` if `report` announces a staged snapshot that the group (`side`) has since
+/// replaced or discarded. Other reports are always current. See
+/// [`Snapshots::is_current`](super::Snapshots::is_current).
 pub(super) fn is_current(side: &GroupSide, report: &SnapshotReport) -> bool {
     match (report, &*side.incoming()) {
         (SnapshotReport::Sent { .. } | SnapshotReport::Unreadable { .. }, _) => true,
         (SnapshotReport::Staged { from, index, mark, seal, head }, Incoming::Staged(waiting)) => {
+            // Compare the sender, the index, the engine's metadata (`mark`) and the content hash
+            // (`seal`) with those of the snapshot that is staged now.
             matches!(
                 &waiting.report(head.clone()),
                 SnapshotReport::Staged { from: sender, index: at, mark: marked, seal: sealed, .. }
