@@ -25,12 +25,12 @@ impl Machine {
         machine.own_disk().is_some() || machine.access_rules().is_some()
     }
 
-    /// Returns the state machine with which to read data that the machine `name` has written. That
-    /// is the program's own machine, except that a program with the built-in store can also read
-    /// the data of `Stateless`.
+    /// Returns the state machine with which to open data that the machine called `name` has
+    /// written.
     ///
-    /// `Shards` is the built-in store. `Stateless` is the machine that only keeps writes for
-    /// subscribers.
+    /// That is normally `self`. But a program with the built-in store (`Shards`) switches to
+    /// `Stateless` if that wrote the data. `Stateless` is a machine without state, which only keeps
+    /// writes for subscribers.
     pub(crate) fn for_data_of(&self, name: &str) -> Self {
         match self {
             Self::Shards(_) if name == Stateless.name() => {

@@ -39,15 +39,17 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 /// full volume, the status would otherwise flap with each checkpoint.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// Collects the inputs of the [policy], and keeps its last verdict.
+/// Tracks full and slow disks, on this node and its peers. From these facts the [policy] decides
+/// whether the node takes writes and keeps leading. That decision is the `verdict`.
 #[derive(Debug)]
 pub(crate) struct Fitness {
     node: NodeId,
     /// How long a flush may take before the disk counts as slow.
     pub(crate) stall_timeout: Duration,
-    /// When the last round began, on the node's clock.
+    /// When the event loop last began a pass, on the node's clock.
     round_at: Duration,
-    /// How long the process has run, without pauses. All times below use this clock.
+    /// How long the node has run. Times in which the process was frozen are left out, so that they
+    /// do not look like a slow disk. All times below use this clock.
     pub(crate) now: Duration,
     /// When the policy must run next.
     due_at: Duration,
@@ -184,8 +186,9 @@ impl Fitness {
         let (now, slow_log) = (self.now, self.flushes.slow_log(self.now));
         self.due_at = now + CHECK_INTERVAL;
         self.reports.retain(|(.., at)| now < *at + REPORT_LIFETIME);
-        // A report of lag does not count as a problem. Otherwise two leaders would keep triggering
-        // each other's lag reports after all disks have recovered.
+        // Nodes report lagging peers only while they know of a disk problem. So a report of lag
+        // must not itself count as one. Otherwise two leaders would keep each other reporting after
+        // all disks have recovered.
         let is_problem =
             |(_, it, _): &(_, DiskCondition, _)| !matches!(it, DiskCondition::Behind(_));
         let is_troubled =

@@ -127,10 +127,12 @@ impl Consumer<Command> for Rounds {
 }
 
 impl Rounds {
-    /// Runs one round with `commands`. Returns how many answers it has produced and when the next
-    /// round is due, or that the node has ended.
+    /// Runs one *round*, a pass of the event loop: handles `commands`, and then runs each group
+    /// that has work. Returns how many answers it has produced and when the next round is due, or
+    /// that the node has ended.
     fn run(&mut self, commands: &mut Vec<Command>) -> Round {
         let now = self.clock.now();
+        // If the process was paused since the last round, tell the groups before they see the time.
         self.check_freeze(now);
         self.fitness.begin_round(now);
         for command in commands.drain(..) {
@@ -161,7 +163,8 @@ impl Rounds {
         for _ in 0..self.schedule.due() {
             let group = self.schedule.pop().expect("only this loop takes groups");
             answers += self.turn(now, group);
-            // Groups that were added later must not exceed the first group's protocol version.
+            // The first group may just have agreed on another protocol version. Pass that on as the
+            // upper limit for the groups that were added after the cluster's creation.
             if group == 0 {
                 self.added_groups.follow_first(&mut self.groups, &mut self.schedule);
             }

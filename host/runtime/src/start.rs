@@ -128,8 +128,11 @@ pub(crate) fn start(
     let is_alone = cores.slots.iter().all(|slot| slot.core.is_alone());
     let mut groups = startup.publish(cores);
 
-    // Divide the disk space. Then refuse a build that would lose data. If an override accepts the
-    // loss, `place` says where to make a safety copy, and how many bytes must stay free.
+    // Divide the disk space between the log and the checkpoints. `room` repeats that while the node
+    // runs, and `survey` measures the free space for it. Then refuse to start if this build would
+    // lose stored data. If the operator has overridden that refusal, `check_start` first tries to
+    // copy the data directory. `place` gives it the directory, and the bytes that the copy must
+    // leave free.
     let (disk, identity) = (opened.directory.disk(), opened.directory.identity().clone());
     let (room, survey) = startup.plan_room(&disk, &opened.log, &mut groups).unzip();
     if let Some(edits) = &edits {
@@ -170,7 +173,11 @@ struct Execution {
 }
 
 impl Execution {
-    /// Chooses between lockstep, inline rounds, and rounds only on the engine thread.
+    /// Chooses which threads run the *rounds*, the passes of the event loop.
+    ///
+    /// By default, that is the node's *engine thread*. With *inline* rounds, a caller or an async
+    /// task may also run one, which saves a thread switch. In *lockstep*, the mode for repeatable
+    /// tests, there is no engine thread, and all work runs on the thread of the async runtime.
     fn choose(
         config: &HostConfig,
         env: &Env,
@@ -229,8 +236,9 @@ struct Startup<'a> {
 /// The recovered cores, and their checkpoint stores, by group.
 #[derive(Default)]
 struct Cores {
-    /// For each group with replicated types: how this build differs from the stored data, and the
-    /// file in which a node without peers records the results of its commands.
+    /// One pair for each group with replicated types. `Found` says how the types in this build
+    /// differ from the stored ones. `ResultsFile` is where a node without peers records the values
+    /// that its commands have changed, so that a new build can take them over.
     prepared: Vec<(Found, ResultsFile)>,
     stores: Vec<Arc<CheckpointStore>>,
     /// Each core, with the event loop's data about it.
@@ -304,7 +312,8 @@ impl Startup<'_> {
         self.env.durability == Durability::Disk || self.env.transport.is_some() || self.keeps_frames
     }
 
-    /// Recovers the core of each group from its checkpoint and its log.
+    /// Recovers each consensus group from its checkpoint and its log, and builds its *core*: the
+    /// group's logic without I/O.
     ///
     /// `databases` has the open database of each group, or is empty. `noted` has each group's note,
     /// the record of its earlier panics and state differences, as read from `notes`. `edits` checks
@@ -324,16 +333,17 @@ impl Startup<'_> {
         for (number, (mut stored, mut machine)) in (0..).zip(groups) {
             let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
             let mut note = noted.remove(&group).unwrap_or_default();
-            // A checkpoint without a position is the placeholder for a corrupt one that was set
-            // aside. The group has then lost its state, unless a database holds it.
+            // When a corrupt checkpoint is set aside, a placeholder with an empty `position` takes
+            // its place. If the newest checkpoint is such a placeholder, the group has lost its
+            // state. A group with a database has not, because the database holds the state.
             if !self.has_databases
                 && stored.checkpoints.latest().is_some_and(|meta| meta.position.is_empty())
             {
                 note = note.without_state();
             }
-            // Choose the state from which the core starts. For the last case, `open_copy` returns
-            // the stored checkpoint, or loads it into a temporary database if the machine needs
-            // one.
+            // Start from no state if it is lost, from the group's database if it has one, and
+            // otherwise from the stored checkpoint. `open_copy` loads that checkpoint into a
+            // temporary database if the state machine needs one.
             let mut checkpoint = match databases.next() {
                 _ if note.is_state_lost => {
                     Some(RecoveredCheckpoint::lost(stored.checkpoints.latest()))
@@ -353,10 +363,10 @@ impl Startup<'_> {
                 frames_after(replayed_indexes.start() - 1, &stored.recovered.entries)
                     .for_each(|frame| on_unapplied(&frame));
             }
-            // Decide whether the group may start with the configured members, which creates it if
-            // it has no data. Otherwise it starts without members, and waits to be added. The first
-            // `config.groups` groups are the cluster's original ones. For a group added later, the
-            // answer depends on whether this node is the only member of the first group.
+            // A group without data either creates itself with the configured members (`may_found`),
+            // or starts without members and waits to be added. The rules differ between the
+            // cluster's original groups, which are the first `config.groups`, and those added
+            // later.
             let may_found = match cores.slots.first().filter(|_| group.number() >= config.groups) {
                 None => founding.allows_home(&stored)?,
                 Some(GroupSlot { core, .. }) => founding.allows_added(&stored, core.is_alone()),
@@ -391,8 +401,8 @@ impl Startup<'_> {
         Ok(cores)
     }
 
-    /// Enables the features that a running node needs and offline commands do not. One is jobs,
-    /// which run the state machine's blocking work on other threads.
+    /// Turns on the features of a group's `core` that a running node needs, and that commands on a
+    /// stopped node do not.
     ///
     /// `note` is the group's record of earlier panics and state differences.
     fn enable(&self, core: &mut HostCore<Waiters>, group: GroupId, note: Note, notes: &Notes) {
@@ -400,9 +410,12 @@ impl Startup<'_> {
         // terms.
         let tag_at = &|index| self.reader.tag(group, index);
         core.set_retained_log(RetainedLog { tag_at, may_be_outdated: self.may_be_outdated });
+        // Let other threads run the state machine's blocking work.
         core.enable_jobs();
-        // Nodes compare their values only if they run the same executable, which the build id
-        // names. Queries get their own threads. A repeatable test must depend on neither.
+        // Nodes compare their replicated values to detect divergence, but only if they run the same
+        // executable, so give the core its id. Also let the application's queries run on separate
+        // threads. Skip both in a repeatable test (lockstep), whose outcome must depend neither on
+        // the executable nor on thread timing.
         if !self.execution.inbox.is_lockstep() {
             core.set_build(*crate::disk::build_id::BUILD);
             core.run_reads_with(crate::threads::read_threads::run);
@@ -412,7 +425,8 @@ impl Startup<'_> {
         core.enable_notes(note);
     }
 
-    /// Publishes the first status of each group, and offers its checkpoints to the peers.
+    /// Makes the recovered groups visible to other threads: stores the status of each, and
+    /// registers its checkpoints with the service that sends and receives snapshots.
     fn publish(&self, cores: Cores) -> Groups {
         let Self { config, env, runtime, execution: Execution { inbox, .. }, .. } = self;
         let Cores { slots, stores, founding_refusal, .. } = cores;
@@ -422,6 +436,7 @@ impl Startup<'_> {
             forget_former_peers(&**transport, &statuses);
         }
         let shared = Arc::new(Shared::new(Arc::clone(inbox), statuses, config.groups));
+        // If a node without data has declined to create a new cluster, its status says why.
         shared.status_cache().founding_refusal = founding_refusal;
         let snapshots = env.transport.as_ref().map(|transport| {
             let config = SnapshotsConfig {
@@ -434,8 +449,9 @@ impl Startup<'_> {
             let snapshots = snapshots(transport, runtime, config, inbox);
             for ((group, store), slot) in (0..).map(GroupId::new).zip(&stores).zip(&slots) {
                 snapshots.serve(group, store, self.reader.clone());
-                // A group that has lost its state must accept a snapshot even at the index that its
-                // checkpoint already has.
+                // Normally a snapshot must be newer than the group's checkpoint. But the checkpoint
+                // of a group that has lost its state is only a placeholder: it has an index and no
+                // content. Such a group needs a snapshot at that same index too.
                 if slot.core.awaits_snapshot() {
                     snapshots.lose_state(group);
                 }
@@ -474,7 +490,8 @@ impl Startup<'_> {
         let (corrupt_groups, is_backup_running) = (BTreeSet::new(), false);
         let space = room.decide(*now, demands, &corrupt_groups, is_backup_running);
         shared.status_cache().metrics.space = space;
-        // Only the log's limit has taken effect. Make the first round decide again and do the rest.
+        // `decide` has set the size limit of the log. The checkpoints and trims that it asks for
+        // are started by the event loop, so make the loop decide again on its first pass.
         room.expire();
         Some((room, survey))
     }
@@ -541,8 +558,8 @@ impl Startup<'_> {
         let weak_stores = groups.stores.iter().map(Arc::downgrade).collect();
         let fetches = workers::fetches(reader.clone(), weak_stores, Arc::clone(inbox))?;
         let watchdog = Watchdog::start(Arc::clone(inbox), Arc::clone(&env.clock))?;
-        // A paused test clock would not wait for a thread, so such a node writes results without
-        // one.
+        // A test's paused clock jumps ahead whenever the async runtime is idle, even if another
+        // thread is still writing. Under such a clock, write the results without a thread.
         let is_inline = inbox.is_lockstep() || env.clock.follows_runtime();
         let results = (!results.is_empty())
             .then(|| ResultsWriter::start(results, Arc::clone(&watchdog.held), is_inline))
@@ -558,7 +575,8 @@ impl Startup<'_> {
                 Arc::clone(&groups.shared),
                 close_deadline.clone(),
             )?;
-            // In lockstep, a simulated disk can make checkpoints take time.
+            // In lockstep, the mode for repeatable tests, delay each checkpoint by the time that
+            // the simulated disk sets for it.
             checkpoints = Some(match config.disk.clone().filter(|_| inbox.is_lockstep()) {
                 Some(disk) => lockstep::delay_checkpoints(started, disk, self.runtime.clone()),
                 None => started,
@@ -575,14 +593,16 @@ impl Startup<'_> {
     ) -> Option<Network> {
         let (transport, snapshots) = self.env.transport.clone().zip(groups.snapshots.clone())?;
         let (shared, clock) = (Arc::clone(&groups.shared), Arc::clone(&self.env.clock));
-        // Answers the peers that ask, before they repair corruption, whether a quorum exists.
+        // Before a peer repairs its corrupt data, it asks whether each group has a quorum without
+        // it. `answerer` replies to that question.
         let answerer = Answerer { shared, clock, transport: Arc::downgrade(&transport) };
         let (inspectors, runtime) = (inspectors.to_vec(), self.runtime.clone());
         let may_lie = self.driver.capabilities().members_may_lie();
         let network = Network::start(
             transport, snapshots, answerer, inspectors, may_lie, runtime, groups.now,
         );
-        // The transport's tasks end with the async runtime, so the health check must notice that.
+        // If the async runtime shuts down, the transport's tasks end with it. Make the health check
+        // report that.
         groups.shared.watch_runtime(&self.runtime);
         Some(network)
     }
@@ -641,7 +661,10 @@ impl Startup<'_> {
         }
     }
 
-    /// Starts the event loop: on a new engine thread, or in lockstep on the threads of its callers.
+    /// Starts the event loop, normally on a new *engine thread*. A *round* is one pass of the loop.
+    ///
+    /// In *lockstep*, the mode for repeatable tests, the node has no threads. Its callers and an
+    /// async task then run the rounds.
     fn run(&self, rounds: Rounds) -> io::Result<()> {
         let Execution { inbox, inline, .. } = &self.execution;
         if inbox.is_lockstep() {
@@ -652,9 +675,9 @@ impl Startup<'_> {
                 .name("quorate-engine".into())
                 .spawn(move || served.run_thread(Box::new(rounds)))?;
         }
-        // Spawn the async task that runs rounds too. Lockstep needs it in place of the engine
-        // thread. A node without a transport gets no task, because it must keep working when its
-        // runtime is idle or gone.
+        // An async task can run rounds too. In lockstep it replaces the engine thread. With
+        // `inline`, it saves a switch to that thread. A node without a transport gets no task,
+        // because it must keep working when its async runtime is idle or gone.
         if inbox.is_lockstep() || (*inline && self.env.transport.is_some()) {
             let inbox = Arc::clone(inbox);
             self.runtime.spawn(async move { inbox.run_task().await });
@@ -688,8 +711,8 @@ impl Startup<'_> {
             groups: config.all_groups(),
             routing,
             shared,
-            // These stores serve reads of a checkpoint's keys. A database's checkpoint has no such
-            // keys, only an opaque dump, so readers get no store.
+            // The node uses these stores to read single keys from a checkpoint. A database's
+            // checkpoint is an opaque dump without such keys, so pass no stores in that case.
             checkpoints: if has_databases { Vec::new() } else { checkpoints },
             transport: env.transport,
             snapshots,

@@ -31,8 +31,9 @@ const MAGIC_BYTES: u64 = 16;
 
 /// Verifies a data directory, an exported history, or the proof of one frame (a single write).
 ///
-/// `config` loads the node's configuration, and is called only if the arguments leave the genesis
-/// or the directory open. With `--tip`, the history is also checked against the given batch hash.
+/// `config` loads the node's configuration. It is called only if the arguments do not name the
+/// genesis, or do not name the data to verify. With `--tip`, the history (the chain of decided
+/// batches) is also checked against the given batch hash.
 pub(crate) fn run(
     config: impl FnOnce() -> Result<Config, Failure>,
     arguments: &AuditArgs,

@@ -205,7 +205,8 @@ impl Files {
         if durability == Durability::Memory {
             return Ok(Self { log: LogSide::Inline(Box::new(log)), scrub, directory });
         }
-        // A node in lockstep has no log thread. Its event loop writes the log itself.
+        // A node in lockstep, the mode for repeatable tests, has no log thread. Its event loop
+        // writes the log itself.
         if shared.inbox.is_lockstep() {
             return Ok(Self {
                 log: LogSide::Stepped(Box::new(SteppedLog::new(log, config.disk.clone()))),
@@ -215,8 +216,9 @@ impl Files {
         }
         let inbox = Arc::clone(&shared.inbox);
         let on_durable: OnDurable = Box::new(move |durable| match durable {
-            // A report may run the event loop on this thread. Work that the loop defers, because it
-            // would block, runs here afterwards.
+            // Reporting may run the event loop right here, on the log thread. The loop must not
+            // block, so it sets blocking work aside. `after_rounds::run` does that work once the
+            // loop has returned.
             Ok(durable) => after_rounds::run(|| {
                 inbox.report_all(durable.iter().map(|(group, seq)| {
                     Command::Group(group.number() as usize, ForGroup::Durable(*seq))

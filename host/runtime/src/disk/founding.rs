@@ -42,8 +42,11 @@ impl<'a> Founding<'a> {
     }
 
     /// Returns whether one of the cluster's original (*home*) groups may open with the configured
-    /// founders as its members. A group with `stored` data always may. An empty group needs a valid
-    /// permit, if permits are in use.
+    /// founders as its members. A group with `stored` data always may.
+    ///
+    /// For an empty group, that would create a new cluster, although the node may only have lost
+    /// its disk. So `founder`, if set, checks the *permit*: an expiring permission to create the
+    /// cluster, which `quorate init-cluster` writes.
     pub(crate) fn allows_home(&mut self, stored: &GroupStores) -> Result<bool, OpenError> {
         let Some(founder) = self.founder else { return Ok(true) };
         let founds = match self.is_lone_founder {
@@ -67,11 +70,13 @@ impl<'a> Founding<'a> {
         Ok(self.is_cluster_new)
     }
 
-    /// Like [`allows_home`](Self::allows_home), for a group that was added to the cluster later.
+    /// Returns whether a group that was added to the cluster later may open with the configured
+    /// founders as its members. [`allows_home`](Self::allows_home) decides that for the original
+    /// groups.
     ///
-    /// An existing member needs no permit for an added group. But a sole founder may create the
-    /// group only while it `is_alone` in the first group, or the new group would exclude the
-    /// members that have joined since.
+    /// It normally may, unless this node was refused an earlier group. The exception is a node
+    /// whose configuration lists only itself as founder, although others have joined since
+    /// (`is_alone` is false). It would create the new group without those members.
     pub(crate) fn allows_added(&mut self, stored: &GroupStores, is_alone: bool) -> bool {
         if self.founder.is_none() || !is_empty(stored) {
             return true;

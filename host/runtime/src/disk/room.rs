@@ -114,9 +114,11 @@ impl Room {
         self.expire();
     }
 
-    /// Sets whether checkpoints must leave a reserve of free space, instead of filling the disk
-    /// with a state that is too large for it. Once the peers have shrunk the state, the node needs
-    /// that reserve to receive a snapshot.
+    /// Sets whether a checkpoint must fail rather than use up the last free space (the *reserve*).
+    ///
+    /// This matters if the replicated state outgrows this node's disk. After clients have deleted
+    /// data through the other nodes, this node can catch up from a smaller snapshot, but only if it
+    /// has space left to receive it.
     pub(crate) fn keep_reserve(&mut self, keeps: bool) {
         if std::mem::replace(&mut self.keeps_reserve, keeps) != keeps {
             let stores = self.stores.iter().filter_map(Weak::upgrade);

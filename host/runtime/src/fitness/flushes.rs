@@ -138,8 +138,10 @@ impl Flushes {
         let (waited, Flush { time, ended_at }) = (self.waited(now), self.last[0]);
         let is_recent = || now - ended_at < self.timeout.saturating_mul(IDLE_TIMEOUTS);
         (self.is_stalled(now) || time > self.timeout && is_recent()).then(|| {
-            // A peer is clearly faster if it needs less than half of this node's best recent flush
-            // time, or less than one flush of the slow write must have taken.
+            // A peer counts as clearly faster if its flush time is below `beaten_below`, the larger
+            // of two limits. The first is half of this node's shortest recent flush. The second is
+            // the least that one flush of the slow write can have taken: a write waits for up to
+            // `FLUSHES_PER_WRITE_MAX` flushes, so divide its wait by that.
             let usual = self.last[..COMPARED_FLUSHES].iter().map(|it| it.time).min();
             let for_one_write = waited.max(time) / FLUSHES_PER_WRITE_MAX;
             SlowLog { waited, beaten_below: (usual.unwrap_or_default() / 2).max(for_one_write) }

@@ -32,7 +32,8 @@ pub(crate) enum Shortage {
     Lasting = 2,
 }
 
-/// The inputs of the policy.
+/// What `decide` needs to know to react to full or slow disks. A *shortage* is a lack of disk
+/// space. A flush of the log counts as slow after `stall_timeout`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts<'a> {
     pub(super) node: NodeId,
@@ -80,7 +81,9 @@ pub(super) struct Peer {
     pub(super) is_behind: bool,
 }
 
-/// What the node must do about disk problems. The default means that there are none.
+/// What the node must do about full or slow disks. The default means that there are none. A
+/// *shortage* is a lack of disk space. *Ordinary* writes are all but essential ones, such as
+/// deletes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
     /// The shortage that the node reports to its peers.
@@ -96,43 +99,49 @@ pub(crate) struct Verdict {
     /// Whether the problem has lasted so long that a leader must step down, instead of waiting for
     /// a transfer.
     pub(crate) must_step_down: bool,
-    /// Whether the node reports that it is out of space: it refuses ordinary writes, or it delays
-    /// them while a quorum of peers can do better.
+    /// Whether the node's status says that it is out of space. It does if the node refuses ordinary
+    /// writes. It also does if writes wait for space here, although a quorum of peers could commit
+    /// them sooner.
     pub(crate) is_out_of_space: bool,
-    /// Whether a quorum with free space has continued without this node during its shortage. The
-    /// state may then have grown far beyond this node's disk, so the node keeps its reserve.
+    /// Whether the peers have had a quorum with free space during this node's shortage, and so
+    /// could take writes without it. The node may then need a snapshot to catch up, and keeps the
+    /// space that is reserved for receiving one.
     pub(super) is_dispensable: bool,
-    /// Whether a checkpoint may use the space reserved for receiving a snapshot. That is allowed
-    /// when the peers depend on this node.
+    /// Whether a checkpoint may use the space reserved for receiving a snapshot. It may if the
+    /// shortage has outlasted the stall timeout, and the node is not dispensable.
     pub(crate) spends_reserve: bool,
-    /// Whether the peers have continued without this node for a long time, even since its last
-    /// snapshot. A group that cannot store its log should then request a new snapshot.
+    /// Whether the peers can take writes without this node, and its shortage has lasted long. A
+    /// group that cannot store its log should then request a snapshot. Installing a snapshot
+    /// restarts the wait.
     pub(crate) is_left_behind: bool,
-    /// Whether a snapshot install has exceeded `PATIENCE` stall timeouts.
+    /// Whether a snapshot install has been running for so long that it counts as hung.
     pub(crate) install_hangs: bool,
     /// How fast this node's log is, compared with those of its peers.
     pub(crate) log: LogSpeed,
 }
 
-/// How fast a node flushes its log. It is *slow* if a flush exceeds the stall timeout.
+/// How fast a node flushes (fsyncs) its log. The log is *slow* if a flush takes longer than the
+/// configured `stall_timeout`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LogSpeed {
     #[default]
     Usual,
-    /// The log is slow, but no quorum is much faster, so the node stays ready.
+    /// The log is slow, but no quorum of peers is much faster. The node still reports itself as
+    /// ready, because clients would gain nothing from another node.
     Slow,
     /// The log is slow, and a quorum of peers can do better.
     Outpaced,
-    /// The running flush has exceeded `PATIENCE` stall timeouts.
+    /// The running flush has taken more than `PATIENCE` times the `stall_timeout`.
     Hanging,
 }
 
-/// Decides from the disks of all nodes whether this node takes writes, to which peers it should
-/// transfer its leadership, and whether it may use its reserve.
+/// Decides how this node reacts to full or slow disks: whether it takes writes, to which peers it
+/// should transfer its leadership, and whether its checkpoints may use the *reserve*, the space
+/// kept for receiving a snapshot. A *shortage* is a lack of disk space.
 pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     let Facts { stall_timeout, short_for, slow_log, peers, .. } = *facts;
     let patience = stall_timeout.saturating_mul(PATIENCE);
-    // Decide about writes, by the worse of this node's shortage and that of the best quorum. A
+    // Writes need space on this node and on a quorum, so the worse of those two shortages counts. A
     // temporary (`Passing`) shortage counts as lasting once it has gone on for `patience`.
     let escalate = |shortage, time| match shortage {
         Shortage::Passing if time > patience => Shortage::Lasting,
@@ -162,8 +171,9 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     let mut better = Vec::from_iter(peers.iter().filter(|peer| is_better(peer)));
     // `false` leaves this node's own vote out: the better peers must form a quorum by themselves.
     let is_outdone = facts.has_quorum(false, is_better);
-    // A full leader hands over even if no quorum can do better. It may be unable to store even a
-    // delete, while the others may be able to decide that delete with it as a follower.
+    // Normally, keep leading unless the better peers form a quorum. A leader with a lasting
+    // shortage hands over even without that, provided that a quorum is alive. It may be unable to
+    // store even a delete, which the others might still commit under a new leader.
     if !(is_outdone || own == Shortage::Lasting && facts.has_quorum(true, |_| true)) {
         better.clear();
     }
@@ -171,9 +181,9 @@ pub(super) fn decide(facts: &Facts<'_>) -> Verdict {
     // Decide whether the peers can continue without this node. Wait a moment before trusting that
     // they have space: if all nodes fill up together, their reports arrive a little later.
     let peers_go_on = short_for > stall_timeout / 2 && facts.has_quorum(false, Peer::has_room);
-    // Once they have continued, the state may outgrow this disk, and the node needs its reserve for
-    // a snapshot. So it stays *dispensable* until its shortage ends, or has lasted long while the
-    // peers have no quorum without it.
+    // If the peers take writes without this node, it is *dispensable*. It may then need a snapshot
+    // to catch up, so it must keep its reserve. It stays dispensable until its shortage ends. The
+    // exception is a long shortage during which the peers turn out to need this node for a quorum.
     let is_needed = short_for > patience && facts.completes_quorum();
     let is_dispensable =
         peers_go_on || facts.was_dispensable && own != Shortage::None && !is_needed;
@@ -224,8 +234,11 @@ impl Facts<'_> {
         self.group.failures_tolerated(is_up).is_some()
     }
 
-    /// Returns whether the peers depend on this node: it has caught up and forms a quorum with
-    /// them, but those without a lasting shortage form none by themselves.
+    /// Returns whether the peers need this node for a quorum.
+    ///
+    /// That requires three things. This node has caught up. With it, the peers that neither lag nor
+    /// have a stalled disk form a quorum. Without it, and without the peers that have a lasting
+    /// shortage of disk space, they do not.
     fn completes_quorum(&self) -> bool {
         let GroupStatus { committed, applied, .. } = *self.group;
         let can_serve = |it: &Peer| !it.is_stalled && !it.is_behind;
@@ -235,11 +248,12 @@ impl Facts<'_> {
             && !self.has_quorum(false, |it| can_serve(it) && it.shortage != Shortage::Lasting)
     }
 
-    /// Returns the shortage of the quorum with the most free space, and a peer that causes it.
-    /// `own` is this node's shortage.
+    /// Returns whether some quorum of voters has the disk space to take writes. `own` is this
+    /// node's lack of space.
     ///
-    /// The result is `None` if a quorum has free space, `Passing` if a quorum has at worst
-    /// temporary shortages, and `Lasting` otherwise.
+    /// The result is `Shortage::None` if a quorum has free space, `Passing` if a quorum has at
+    /// worst temporary shortages, and `Lasting` otherwise. In the last two cases, it also names the
+    /// peer with the worst shortage.
     fn shortage_of_quorum(&self, own: Shortage) -> (Shortage, Option<NodeId>) {
         let is_short = |it: &&Peer| it.shortage != Shortage::None;
         let voters = self.peers.iter().filter(|peer| self.group.members.contains(&peer.node));

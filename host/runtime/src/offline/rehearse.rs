@@ -78,13 +78,14 @@ impl<'a> Rehearsal<'a> {
         self
     }
 
-    /// Replays each group. The call blocks until all are done.
+    /// Replays the log of each group with the new state machine, to find out whether a code change
+    /// alters the recorded outcomes. The call blocks until all groups are done.
     ///
     /// # Errors
     ///
     /// A directory is unreadable or belongs to another state machine, a checkpoint cannot be
-    /// restored, the previous state machine does not reproduce the history, or a start would refuse
-    /// the new one. A difference is not an error; see [`RehearsalReport::difference`].
+    /// restored, the previous state machine does not reproduce the recorded outcomes, or a start
+    /// would refuse the new one. A difference is not an error; see [`RehearsalReport::difference`].
     pub fn run(self) -> Result<Vec<RehearsalReport>, OpenError> {
         let stores = self.open(self.data_dir)?;
         // An earlier copy of the data directory, if given, provides older checkpoints to start
@@ -97,8 +98,8 @@ impl<'a> Rehearsal<'a> {
             self.rehearse_group(&log, own, earlier)
         });
         let reports: Vec<_> = reports.collect::<Result<_, _>>()?;
-        // If the history is reproduced, also run the startup checks that refuse a build which would
-        // lose stored fields or results.
+        // If all outcomes are as recorded, also run the startup checks that refuse a build which
+        // would lose stored fields or results.
         if reports.iter().all(|it| it.difference.is_none()) {
             Edits::of(&stores.directory, &HostConfig::default())?
                 .rehearse(&stores.groups, self.machine)?;

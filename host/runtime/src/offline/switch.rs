@@ -352,8 +352,10 @@ impl Offline<'_> {
         if options.accept_other_outcomes.is_some() {
             guard.allow_replay();
         }
-        // A switch that may lose writes or change outcomes *forks*: it begins a new timeline, and
-        // the options must accept all that it changes. Otherwise the state is handed over as it is.
+        // A switch *forks* if it may lose writes, or replay them with other outcomes. The data then
+        // gets a new timeline, which tells clients that writes they have seen may be gone.
+        // `consent_to` fails unless the operator's options accept every such change. Without a
+        // fork, the state is handed over as it is.
         let (groups, found) = match options.forks() {
             true => {
                 let (data, skip) = ((&directory, &guard), &options.skip);

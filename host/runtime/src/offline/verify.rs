@@ -92,7 +92,8 @@ impl Offline<'_> {
         let Stores { directory, log, mut groups } = stores;
         // Check the files that record panics and state differences, as a start would.
         Notes::of(&directory).for_start(self.config.all_groups())?;
-        // The incarnation is the random id of the data directory. The inventory lists its files.
+        // `incarnation` is the random id of the data directory. The *inventory* is the stored list
+        // of what the directory must contain, which reveals missing files.
         let (incarnation, reader) = (directory.store(), log.reader());
         let has_inventory = directory.has_inventory().map_err(opening::open_error)?;
         let reports = (0..).zip(&mut groups).map(|(number, stored)| {

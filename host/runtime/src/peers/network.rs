@@ -311,8 +311,9 @@ impl Inbound for Receiver {
                 Some(trouble) => return self.inbox.report(Command::PeerTrouble(from, trouble)),
                 None => {}
             }
-            // The message is either a query or an answer about corruption, or it comes from another
-            // version or a faulty node.
+            // It may also be a question or an answer that nodes exchange before they repair corrupt
+            // data. Offer it to both handlers of those. They ignore anything else, such as a
+            // message from another version or a faulty node.
             self.answerer.shared.checkpoint_query().receive(from, &message);
             Box::pin(self.answerer.answer(from, &message, &self.runtime)).await;
             return;
@@ -324,8 +325,9 @@ impl Inbound for Receiver {
         let share = u32::try_from(message.len().clamp(1, WAITING_BYTES_MAX))
             .expect("clamped to fit in u32");
         let Ok(permit) = Arc::clone(capacity).acquire_many_owned(share).await else { return };
-        // The driver's inspector checks the packet before it is queued. A large packet is checked
-        // on a blocking thread, except on a node in lockstep, which uses no such threads.
+        // The driver's *inspector* makes the checks that need not run in the event loop, such as of
+        // signatures. It checks a large packet on a blocking thread, except in a repeatable test
+        // (lockstep), which uses no threads.
         let is_inline = message.len() <= INLINE_INSPECTION_BYTES_MAX || self.inbox.is_lockstep();
         let Some(packet) =
             inspected(inspector.as_ref(), from, packet, is_inline, &self.runtime).await

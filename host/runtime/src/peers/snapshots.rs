@@ -97,9 +97,9 @@ impl Snapshots {
 
     /// Prepares a group that is out of disk space to receive a snapshot.
     ///
-    /// As after [`lose_state`](Self::lose_state), the group accepts even a snapshot at the index of
-    /// its own checkpoint. The snapshot need not leave the usual free space for the log, because it
-    /// replaces that log.
+    /// This relaxes two checks. A snapshot need not be newer than the group's checkpoint: the same
+    /// index is enough, as after [`lose_state`](Self::lose_state). And it need not leave the usual
+    /// free space for the log, because it replaces that log.
     pub(crate) fn await_without_room(&self, group: GroupId) {
         self.lose_state(group);
         if let Ok(side) = self.shared.group(group) {

@@ -53,7 +53,9 @@ impl Rounds {
                     ForGroup::Durable(seq) => {
                         self.fitness.flushes.durable(self.fitness.now, group, seq)
                     }
-                    // `now` stands still while the computer is suspended, but staleness must not.
+                    // The clock behind `now` stops while the computer is suspended. Tell the group
+                    // about that time, or a read with bounded staleness could return data that is
+                    // too old.
                     ForGroup::Read(Consistency::Bounded(_), ..) => {
                         self.groups[group].core.set_suspended(now, self.clock.suspended());
                     }
@@ -62,8 +64,10 @@ impl Rounds {
                     }
                     ForGroup::Decided(..) | ForGroup::Rewind(..) => self.prepare_log_read(),
                     ForGroup::Checkpointed(..) => {
-                        // Keep the log while a backup reads it, or it is the only intact copy of
-                        // the state. Then have the disk space divided again (`expire`).
+                        // A new checkpoint normally lets the group trim its log. Prevent that while
+                        // a backup reads the log, or while it is the only intact copy of the state.
+                        // `Room::expire` has the disk space divided anew between log and
+                        // checkpoints.
                         let is_held = self.shared.log_holds.load(Ordering::SeqCst) > 0
                             || self.shared.status_cache().needs_log.contains(&group);
                         self.groups[group].core.hold_log(is_held);
@@ -88,7 +92,7 @@ impl Rounds {
                     self.continue_close(now, group);
                 }
             }
-            // One call with frames for several groups always goes through the queue of held calls.
+            // All groups of this call must admit their frames, or none. `hold` ensures that.
             Command::ProposeSpread(parts, deadline) => self.hold(now, parts, deadline),
             // A proposal waits until its namespace has moved to another group.
             Command::Park(call) => self.parked.add(call),
@@ -124,7 +128,9 @@ impl Rounds {
                     slot.core.cut(now).map_err(no_cut)
                 });
                 let cuts: Result<_, _> = cuts.collect();
-                // A cut is *torn* if it has a namespace's move in one group but not in the other.
+                // Moving a namespace takes steps in both its old and its new group. The cut is
+                // *torn* if one group is too far ahead: a restore would lose the namespace, or
+                // serve it twice.
                 let torn = router.and_then(|router| router.torn_move());
                 // A send fails only if the caller has stopped waiting.
                 let _ = responder.send(cuts.map(|cuts| (cuts, torn)));
@@ -143,8 +149,8 @@ impl Rounds {
         }
     }
 
-    /// Passes a proposal to its group. While disk space is short, it goes to the queue of held
-    /// calls instead.
+    /// Passes a proposal to its group. While disk space is short, `hold` takes it instead, and
+    /// decides whether it may pass, must wait for space, or is refused.
     #[inline]
     fn propose(&mut self, now: Duration, group: usize, proposed: Proposed, deadline: Duration) {
         if self.fitness.is_full() {

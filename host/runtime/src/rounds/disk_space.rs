@@ -40,18 +40,20 @@ impl Rounds {
             true if is_passing && !lacks_descriptors => Shortage::Passing,
             true => Shortage::Lasting,
         });
+        // Time that the log spends waiting for space must not count as a slow flush.
         if is_log_full {
             self.fitness.flushes.restart_wait(self.fitness.now);
         }
     }
 
-    /// Applies the latest verdict on this node's lack of disk space. Keeps or frees the reserve for
-    /// receiving a snapshot, and requests a snapshot once the peers have long continued without
-    /// this node.
+    /// Helps a node with a full disk to catch up from a snapshot. Keeps or frees the space reserved
+    /// for receiving one, and requests one once the peers have long continued without this node.
     ///
-    /// Catching up through the log may be impossible: the state may have been too large for this
-    /// disk at some point, and have shrunk since.
+    /// Replaying the log may never succeed. Suppose that the state grew beyond this node's disk,
+    /// and deletes then shrank it. A replay must pass through the largest size, but a snapshot has
+    /// only the present state.
     pub(super) fn follow_verdict_on_space(&mut self) {
+        // `room` manages the disk space. A node without a disk or a network has nothing to do.
         let (Some(room), Some(network)) = (&mut self.room, &self.network) else { return };
         room.keep_reserve(!self.fitness.verdict.spends_reserve);
         if !self.fitness.verdict.is_left_behind {
@@ -59,6 +61,7 @@ impl Rounds {
         }
         let is_log_full = self.files.log.is_full();
         for (group, slot) in self.groups.iter_mut().enumerate() {
+            // The log is full, and this group has a write that is not durable yet.
             let is_log_stuck = is_log_full && self.fitness.flushes.awaits(group);
             // Unless a snapshot has already arrived, let a blocked group ask its peers for one.
             if !network.has_staged_snapshot(group)

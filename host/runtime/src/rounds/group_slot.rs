@@ -139,7 +139,7 @@ impl GroupSlot {
         }
     }
 
-    /// Sends the answers and subscription events of the last turn.
+    /// Sends the answers and subscription events that the group has produced in its last run.
     pub(crate) fn answer(&mut self, now: Duration) {
         let Self { core, effects, subscribers, progress_at, .. } = self;
         // `send` answers a caller, and returns a value only for a new subscription. Its recipient
@@ -152,9 +152,9 @@ impl GroupSlot {
         }
         for chunk in effects.chunks.drain(..) {
             if chunk.frames.is_empty() {
-                // Only the cursor has advanced, which the handler may learn later. All groups
-                // choose the next full second, so that one call of a handler reports all their
-                // cursors.
+                // The subscriber's cursor has advanced, but there are no frames for it. That is not
+                // urgent, so wake its handler only at the next full second. All groups pick the
+                // same instant, so a single call of the handler covers them all.
                 progress_at.get_or_insert_with(|| Duration::from_secs(now.as_secs() + 1));
             }
             let id = chunk.subscription;

@@ -71,8 +71,11 @@ impl Call {
         if self.lacks_space { self.deadline.saturating_sub(REFUSAL_MARGIN) } else { self.deadline }
     }
 
-    /// Returns `true` if all groups admit their parts, or `false` if a group is in a job and has
-    /// not checked its part yet.
+    /// Asks each group whether it accepts its part of the call's frames. Returns `true` once all
+    /// have.
+    ///
+    /// Returns `false` if an answer is still missing. That happens while a group's state machine is
+    /// busy with a *job* on another thread, and so cannot look at the frames.
     ///
     /// Fails as soon as one group refuses its part.
     fn check(&mut self, slots: &[GroupSlot]) -> Result<bool, ProposeError> {
@@ -118,8 +121,11 @@ impl HeldCalls {
         self.advance_one(now, call, is_space_coming, &mut groups);
     }
 
-    /// Retries the waiting calls. Call this after a group's job has ended and before the group runs
-    /// again, because it may then start the next job, which takes the state machine away.
+    /// Retries the waiting calls.
+    ///
+    /// A state machine cannot check a call's frames while it runs a *job*, its work on another
+    /// thread. So call this after a job has ended, and before the group runs again and may start
+    /// the next one.
     pub(crate) fn advance(&mut self, now: Duration, mut groups: Groups<'_>) {
         let is_space_coming = groups.shared.status_cache().awaits_space();
         // `advance_one` counts each call again that keeps waiting.
@@ -129,7 +135,8 @@ impl HeldCalls {
         }
     }
 
-    /// Proposes the frames, answers the call, or lets it wait.
+    /// Tries to admit `call`. Proposes its frames if all of its groups accept them. Otherwise keeps
+    /// the call for another attempt, or answers it with an error or a timeout.
     ///
     /// `is_space_coming` means that the disk is full, but the shortage is expected to end by
     /// itself.

@@ -14,7 +14,8 @@ use crate::fitness::{DiskCondition, LogSpeed, Verdict};
 use crate::peers::network::Network;
 
 impl Rounds {
-    /// Computes a new verdict, and reports any change to the status, the peers and the groups.
+    /// Decides anew how this node must react to full or slow disks, its own and those of its peers.
+    /// Passes any change of that *verdict* on to the status, the peers and the groups.
     pub(super) fn check_fitness(&mut self) {
         let (network, mut status_cache) = (self.network.as_ref(), self.shared.status_cache());
         // The policy asks for the live peers and the lagging peers only if some disk has a problem.

@@ -43,7 +43,8 @@ impl Rounds {
             for gone in network.tick(now, stopped, reports) {
                 self.report_peer(gone, Report::Alive(false));
             }
-            // If leaders are kept together, transfer groups to the leader of the first group.
+            // With the setting `leaders_together`, one node should lead all groups. Transfer their
+            // leadership to the leader of the first group.
             self.gather_leaders(now);
         }
         // An overdue peer has been silent for longer than usual, but does not count as dead yet.
@@ -51,8 +52,8 @@ impl Rounds {
             tracing::info!(node = %self.node, peer = %node, "the peer is silent for longer than usual");
             self.report_peer(node, Report::Overdue);
         }
-        // Idle groups get these reports a few at a time, so that their elections do not all start
-        // at once. Deliver the reports that are due.
+        // `report_peer` does not tell all idle groups about a dead or overdue peer at once, because
+        // their elections would all start together. Deliver the delayed reports that are now due.
         for (group, node, report) in self.peer_reports.take(now) {
             self.pass_report(group, node, report);
         }

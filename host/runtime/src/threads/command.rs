@@ -27,7 +27,7 @@ use crate::threads::waiters::{
 };
 use crate::threads::work_error::WorkError;
 
-/// A request or report for the next round.
+/// A request or report for the node's event loop. A *round* is one pass of that loop.
 #[derive(Debug)]
 pub(crate) enum Command {
     /// A command for the group with this index.
@@ -35,7 +35,7 @@ pub(crate) enum Command {
     /// Frames for several groups, by group index, and their deadline. Either all of them are
     /// admitted or none.
     ProposeSpread(Vec<(usize, Proposed)>, Duration),
-    /// Frames that are admitted separately, each with the index of its group, and their deadline.
+    /// Like `ProposeSpread`, but each element of the list is admitted or refused by itself.
     ProposeEach(Vec<(usize, Proposed)>, Duration),
     /// A proposal that must wait until its namespace has moved to another group.
     Park(ParkedCall),
@@ -50,7 +50,8 @@ pub(crate) enum Command {
     PeerTrouble(NodeId, DiskCondition),
     /// Writing the log has failed.
     LogFailed(quorate_storage::LogError),
-    /// Flushes the log, and trims each of these groups past its unreadable entry.
+    /// Flushes the log. The map has the index of an unreadable entry for some groups. Each of those
+    /// groups trims its log through that index.
     MaintainLog(BTreeMap<GroupId, Index>),
     /// A log read for the group with this index has hit an unreadable entry.
     FetchDamaged(usize, Fetch),

@@ -183,12 +183,13 @@ impl SlowCheckpoints {
         self.disk.simulated_checkpoint_time().filter(|_| writes).unwrap_or_default()
     }
 
-    /// Runs the jobs in order, until none is left or the node has closed.
+    /// Simulates slow checkpoints: passes each queued job to the worker only after the time that
+    /// the simulated disk sets for it. Ends when the queue is empty or the node has closed.
     async fn work(shared: Weak<Mutex<Self>>) {
-        // When the first job in the queue began. Poll, because a test may change the duration
-        // meanwhile.
+        // When the job at the front of the queue began to wait.
         let mut began = Instant::now();
         loop {
+            // Poll instead of sleeping for the whole delay, because a test may change the delay.
             sleep(CHECKPOINT_POLL).await;
             let Some(shared) = shared.upgrade() else { return };
             let mut slow = lock(&shared);

@@ -26,10 +26,12 @@ use crate::threads::workers::Worker;
 /// has peers, and `None` if the answers only wait for earlier writes.
 type Job = (usize, Option<Option<Results>>, Vec<Answer<Waiters>>);
 
-/// The event loop's side of the writer, which queues the writes.
+/// Lets the event loop of a node without peers record the results of commands without blocking.
+/// Each *job* writes a group's results to a file, and then sends the answers to those commands.
 #[derive(Debug)]
 pub(crate) struct ResultsWriter {
-    /// Runs the queued jobs, unless the thread that ran the round does.
+    /// The thread that runs the jobs. If the event loop is running on a thread that may block, that
+    /// thread runs them afterwards instead.
     pub(crate) worker: Worker<Work>,
     /// The queue of writes. It keeps them in order, whichever thread runs them.
     jobs: mpsc::Sender<Job>,
@@ -51,8 +53,10 @@ struct Files {
 }
 
 impl ResultsWriter {
-    /// Starts the writer. With `is_inline` it uses no thread, because a paused test clock would not
-    /// wait for one.
+    /// Starts the writer of the results `files`, one for each group.
+    ///
+    /// With `is_inline`, the caller's thread does the writes. Tests with a paused clock need that:
+    /// the clock would jump ahead while another thread is still writing.
     ///
     /// `held` counts the pending writes for the watchdog.
     pub(crate) fn start(
@@ -71,8 +75,11 @@ impl ResultsWriter {
         Ok(Self { worker, jobs: sender, files, held })
     }
 
-    /// Queues the results that a group has produced in this round for writing. While any write is
-    /// pending, this also takes the group's answers to proposals, and sends them after the write.
+    /// Queues a write of the group's *results*: the values that its commands have changed. A new
+    /// build of the program takes them over, so that an acknowledged command keeps its effect.
+    ///
+    /// A command must thus not be acknowledged before its results are written. So this also takes
+    /// the group's answers to proposals out of `slot`, to be sent after the write.
     pub(crate) fn take(&mut self, group: usize, slot: &mut GroupSlot) {
         let results = slot.core.take_results();
         // Without new results, answers must wait only if an earlier write is pending, because that
@@ -101,7 +108,9 @@ impl ResultsWriter {
 }
 
 impl Files {
-    /// Runs all queued jobs: updates the files, sends the answers, and lowers the count `held`.
+    /// Runs all queued jobs. Each writes the results of a group's commands to its file, and then
+    /// sends the answers that have waited for that write. `held` counts the unfinished jobs, and
+    /// `due` has the writes that have failed.
     fn run(&mut self, held: &AtomicUsize) {
         let Self { files, jobs, due } = self;
         for (group, results, answers) in jobs.try_iter() {
@@ -109,9 +118,9 @@ impl Files {
             let had_failures = !due.is_empty();
             due.extend(results.map(|results| (group, results)));
             due.retain(|group, results| files[*group].keep(results.as_ref()).is_err());
-            // `held` must stay above zero while a write is due. The first job that fails thus keeps
-            // its count, and the job that clears the last failure subtracts that count with its
-            // own.
+            // Later answers wait only while `held` is above zero, so it must stay there until all
+            // failed writes have succeeded. Subtract 1 for this job as usual, but 0 if it has the
+            // first failure, and 2 if it has cleared the last one.
             held.fetch_sub(usize::from(had_failures) + usize::from(due.is_empty()), SeqCst);
             // If the write has failed, drop the answers. The callers then see an unknown outcome.
             answers.into_iter().filter(|_| !due.contains_key(&group)).for_each(|it| drop(send(it)));

@@ -23,7 +23,8 @@ use crate::threads::workers::Worker;
 /// stay within the 50 ms by which a call may be late.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// The calls that wait for the rounds of a node.
+/// Times out API calls when the node's event loop cannot, for example because a *round* (one pass
+/// of the loop) is blocked.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     /// The event loop's queue, which shows whether a round is blocked.

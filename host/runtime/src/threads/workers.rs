@@ -389,8 +389,9 @@ pub(crate) fn fetches(
 ) -> std::io::Result<Worker<FetchJob>> {
     let is_lockstep = inbox.is_lockstep();
     let work = move |(group_index, fetch): FetchJob| {
-        // These frames are trimmed from the log, so read them from the checkpoint. `slot` numbers
-        // the last frame of the first batch that the subscriber already has.
+        // These frames are trimmed from the log, so read them from the checkpoint. The subscriber
+        // may have part of the first batch already. `slot` is the position, within that batch, of
+        // the last frame that it has received.
         if let FetchFor::Kept(_, slot) = fetch.reader {
             // Only a closing node has dropped its stores.
             let Some(store) = stores[group_index].upgrade() else { return };

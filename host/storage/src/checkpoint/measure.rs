@@ -81,14 +81,16 @@ impl CheckpointStore {
         self.needs_reserve.store(is_required, Relaxed);
     }
 
-    /// Fails with a disk-full error if writing `changes` would use up a required reserve.
+    /// Fails with a disk-full error if writing `changes` would leave too little space to receive a
+    /// snapshot later. That space is the *reserve*, and is kept only after `require_reserve(true)`.
     pub(super) fn check_reserve(&self, changes: &SortedChanges<'_>) -> Result<(), CheckpointError> {
         // There is nothing to check if no reserve is required, or the free space is unknown.
         let Some(free) = self.needs_reserve.load(Relaxed).then(|| self.free_bytes()).flatten()
         else {
             return Ok(());
         };
-        // Computing the exact growth reads each changed pair, so try a cheap upper bound first.
+        // The *growth* is the number of bytes that the write adds to the stored key-value pairs.
+        // Computing it reads each changed pair, so try a cheap upper bound first.
         let pairs = changes.iter().flat_map(|(_, changes)| changes);
         let sizes = pairs.map(|(key, value)| key.len() + value.as_ref().map_or(0, |it| it.len()));
         let growth_max = sizes.sum::<usize>() as u64;

@@ -39,10 +39,12 @@ impl CheckpointSpace {
         self.peak_bytes(growth).max(self.file_bytes.saturating_add(self.next_tree_bytes(growth)))
     }
 
-    /// Returns the free disk space that a write needs if it must leave a reserve.
+    /// Returns the free disk space needed to write a checkpoint that adds `growth` bytes of data,
+    /// and still be able to receive a snapshot afterwards.
     ///
-    /// The write may replace every page of the tree. After that, a third of the tree's size must
-    /// still be free, so that a snapshot of a much smaller state fits.
+    /// A checkpoint is a copy-on-write B-tree, and the write may copy every page of it. After that,
+    /// a third of the tree's size must still be free, so that a snapshot of a much smaller state
+    /// fits.
     pub(super) fn reserve_bytes(&self, growth: u64) -> u64 {
         let tree = self.next_tree_bytes(growth);
         // The old and the new tree coexist until the commit. The file grows by what does not fit.

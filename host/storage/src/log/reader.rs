@@ -182,8 +182,11 @@ impl LogReader {
         }
     }
 
-    /// Reads the run that contains the record at `loc` from its segment `file`, and verifies its
-    /// checksum. Returns the run's records without the header. `group` is only for error messages.
+    /// Reads the *run* that contains the record at `loc` from its segment `file`. A run is about 4
+    /// KiB of records, behind a header with their length and checksum.
+    ///
+    /// Verifies the checksum, and returns the records without the header. `group` is only for error
+    /// messages.
     fn run_on_disk(
         &self,
         file: &dyn DiskFile,

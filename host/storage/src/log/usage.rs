@@ -26,7 +26,8 @@ pub struct LogLimit {
 }
 
 impl Default for LogLimit {
-    /// Allows any number of files, and keeps only the configured number of spares.
+    /// Allows any number of files. The log keeps its configured number of *spares* (preallocated
+    /// segments); `spares_max: 0` only means that it keeps no extra ones.
     fn default() -> Self {
         Self {
             files_max: u64::MAX,

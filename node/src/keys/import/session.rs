@@ -317,14 +317,15 @@ impl<'a> Session<'a> {
             let open = open.map_err(Failure::service)?;
             let problem = match self.backend.propose(open, self.within.min(ATTEMPT_TIMEOUT)).await {
                 Ok(Decision::Accept(_)) => return Ok(()),
-                // The frame's expiry time was computed from the replicated clock as last reported.
-                // In an idle group that time is stale, so the frame has expired at once. Retry.
+                // A signed frame that opens a session has an expiry time, computed from the group's
+                // clock in the last status. In an idle group that reading can be so old that the
+                // frame has already expired. The rejection updates the clock, so retry.
                 Ok(Decision::Reject(rejection @ Rejection::Expired)) => rejection.to_string(),
                 Ok(Decision::Reject(rejection)) => return Err(Failure::service(rejection)),
-                // A client of validators accepts a decision only with a proof. When an import
-                // resumes, the nodes may no longer have the proof that its session was opened. It
-                // is enough that a node reports the session as open, because the decision of every
-                // line comes with its own proof.
+                // Under the Byzantine driver, a client believes a decision only with a proof. When
+                // an import resumes, the nodes may no longer have the proof that its session was
+                // opened, so no decision arrives. Trust a node that reports the session as open.
+                // That is safe, because the decision on each imported line has its own proof.
                 Ok(Decision::Timeout | Decision::Undecided) if self.is_open(shard).await => {
                     return Ok(());
                 }

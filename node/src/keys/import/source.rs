@@ -238,10 +238,11 @@ fn find_table(
     open: impl Fn() -> io::Result<Input>,
 ) -> Result<Option<Table>, Unreadable> {
     let (top, is_csv) = (Top::new(start, options), is_named(&options.file, "csv"));
-    // A line can be the header if it has as many fields as `--columns` names, or without that
-    // option, if it has the required columns.
+    // Find the header. With `--columns`, a line qualifies if it has one field for each name in that
+    // option. Otherwise it must contain the names of the required columns.
     let header = top.header(|fields| match &options.columns {
-        // The R language omits the first column's name from the header, so allow one more column.
+        // A table that R has written has no header field for its first column. So with
+        // `--header-line`, `--columns` may have one name more than the header has fields.
         Some(columns) => {
             let lacking = usize::from(options.header_line.is_some() && fields.len() > 1);
             (named(fields)..=fields.len() + lacking).contains(&columns.len())

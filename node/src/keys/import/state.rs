@@ -95,8 +95,8 @@ impl ImportState {
 
     /// Restores the signer, which signs the writes of the import's session, from the stored key.
     ///
-    /// `model` is any signer of the same client, and supplies all but the session's key. Fails if
-    /// the key is missing or belongs to another session.
+    /// `model` is any signer of the same client. It is needed only because it knows how the driver
+    /// builds a signer from a key. Fails if the key is missing or belongs to another session.
     pub(crate) fn signer(&self, model: &Signer) -> io::Result<Signer> {
         let key = self.stored.key.as_ref().and_then(|key| BASE64_STANDARD.decode(key).ok());
         let signer = key.and_then(|key| model.resume(&key).ok());

@@ -81,8 +81,9 @@ impl Table {
         let notes = Vec::from_iter(skips_text.then_some(title));
         let mut table = Self { dialect, line, has_header, columns, is_named_by_user, notes };
 
-        // Survey the rows. An unnamed first column would be lost from a record that is stored
-        // whole, so the survey must then check that it holds only row numbers.
+        // Read all rows once (`survey`) to find problems before anything is imported. A first
+        // column without a name is skipped. If rows are stored whole (`keeps_all`), that could lose
+        // data, so check that the column holds only row numbers.
         let drops_first = table.columns[0].is_empty() && !is_named_by_user && mapping.keeps_all();
         let checks =
             Checks { drops_first, header_of: options.header_line.is_none().then_some(mapping) };
@@ -133,8 +134,9 @@ impl Table {
     /// Fails if a row lacks a column, or has a field that no column would store.
     pub(super) fn check(&self, Row { line, fields, .. }: &Row) -> Result<(), BadLine> {
         let Self { columns, .. } = self;
-        // A value under an unnamed column would be lost. That is allowed in the first column, which
-        // the survey checks for row numbers, and in a column that the user has left unnamed.
+        // A column without a name is not imported, so a value in it is an error. There are two
+        // exceptions. The first column may hold row numbers, which `doubt` checks. And if the names
+        // come from `--columns` (`is_named_by_user`), an empty name asks to skip the column.
         let has_no_column = |at: &usize| match columns.get(*at) {
             Some(name) => {
                 name.is_empty() && *at > 0 && !self.is_named_by_user && !fields[*at].is_empty()

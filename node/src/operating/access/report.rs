@@ -66,7 +66,8 @@ pub(super) fn summary(policy: &Policy, defaults: Option<&Policy>) -> String {
     let rules = match policy.rules().count() {
         0 => match defaults.map(administrators).as_deref() {
             None => "no rules".into(),
-            // `cluster.admin` names no principal, so the node restricts none.
+            // The setting `cluster.admin` lists the only principals that have rights while there
+            // are no rules. If it is empty, the node restricts none.
             Some([]) => "no rules, so every principal may do everything".into(),
             Some(names) => {
                 format!(

@@ -24,15 +24,17 @@ use super::files::{remove, results_file};
 /// The space for each of the file's three parts: the largest values, plus a margin for the rest.
 const PART_BYTES: usize = RESULTS_BYTES_MAX + 4096;
 
-/// The header of the file, which identifies the build and boot that write the slots. This is
-/// stored, so its format must not change.
+/// The header of the results file, in which a node without peers records the values that its
+/// commands have changed. It says which build wrote them, and during which boot of the machine.
+/// This is stored, so its format must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     /// The id of the data directory. A recovery changes it, which invalidates the file.
     pub(super) store: [u8; 16],
     /// A hash of the executable and of its replicated types.
     pub(super) build: u64,
-    /// The id of the operating system's boot. After a reboot, unflushed slots may be lost.
+    /// The id of the operating system's boot. Results are written without a flush, so the newest
+    /// ones may be lost if the machine has rebooted since.
     pub(super) boot: String,
     /// The index of the checkpoint from which this build first started.
     pub(super) since: Index,
@@ -41,7 +43,13 @@ pub(super) struct Owner {
     pub(super) inherited: Option<Results>,
 }
 
-/// Decides which batches this process may replay, and which recorded results it adopts.
+/// Plans the replay of the log at startup, so that a code change cannot alter what acknowledged
+/// commands have done.
+///
+/// A node without peers records its *results*: the values that commands have changed since the
+/// checkpoint. A new build takes those values over, in place of the ones that it computes. The plan
+/// has the results to take over (`taken`), and the log indexes whose commands may run again
+/// (`replayable`).
 ///
 /// `file` is the content of the results file, and `end` is the last index of the log. `own`
 /// describes this process, with the index of its checkpoint in `own.since`. Returns the plan, and
@@ -54,8 +62,8 @@ pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Ow
     // A file from another data directory (`store`) counts as absent.
     let is_absent = file.is_none() || owner.as_ref().is_some_and(|it| it.store != own.store);
     let (taken, replayable) = match (owner, newest) {
-        // No results belong to this log, so all of it may be replayed. It comes from an older
-        // release, a member of a cluster or a recovery.
+        // Nothing was recorded for this log, as after a recovery or on a former member of a
+        // cluster. All of it may be replayed.
         _ if is_absent => (None, 0..Index::MAX),
         // The same build has restarted. It may replay all that it ran itself, and adopts again what
         // it inherited from the build before.
@@ -63,11 +71,13 @@ pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Ow
             own.since = own.since.min(owner.since);
             (owner.inherited, owner.since + 1..Index::MAX)
         }
-        // Another build wrote the file. Adopt its newest results, which replace whatever the replay
-        // computes after `slot.base`.
+        // Another build wrote the file. Take over its newest results (`slot`). They have the
+        // changes from `slot.base + 1` to `slot.index`. Those commands may run again, because the
+        // recorded values replace what they compute.
         (Some(owner), Some(slot)) if slot.index <= end => {
-            // Batches after the slot were never acknowledged, so replaying them is safe. After a
-            // reboot that is not certain, because a newer slot may have been lost.
+            // A command is acknowledged only after its results are written, so those after
+            // `slot.index` may safely get new outcomes. That does not hold after a reboot, which
+            // may have lost newer results that were not flushed.
             let until = if owner.boot == own.boot { Index::MAX } else { slot.index + 1 };
             let replayable = slot.base + 1..until;
             (Some(slot), replayable)
@@ -81,15 +91,18 @@ pub(super) fn plan(file: Option<&[u8]>, mut own: Owner, end: Index) -> (Past, Ow
     (Past { taken: own.inherited.clone(), replayable, end }, own)
 }
 
-/// Writes the file of one group.
+/// The file in which a node without peers records a group's *results*: the values that commands
+/// have changed since the checkpoint. A new build of the program takes them over.
+///
+/// The file has a header and two *slots*. Each write puts all results into the older slot.
 #[derive(Debug)]
 pub(crate) struct ResultsFile {
     root: Arc<dyn Disk>,
     name: String,
-    /// The header, which identifies this build and boot.
+    /// The header. It identifies this executable, and the current boot of the machine.
     owner: Owner,
-    /// The open file, and the slot written last (1 or 2). `None` until this process has replaced
-    /// the file.
+    /// The open file, and the slot written last (1 or 2). While this is `None`, as after a start,
+    /// the next write replaces the whole file.
     open: Option<(Box<dyn DiskFile>, u64)>,
 }
 
@@ -98,8 +111,9 @@ impl ResultsFile {
         Self { root, name: results_file(group), owner, open: None }
     }
 
-    /// Stores `results`. With `None`, it removes the file: the node now has peers, and so records
-    /// no results.
+    /// Stores `results`, the values that commands have changed since the checkpoint, for a later
+    /// build to take over. Only a node without peers records them. Once it has peers, it passes
+    /// `None`, which removes the file.
     ///
     /// A failed write only logs a warning and discards the stored results. If even that fails, this
     /// returns the error, and the file may be stale.
@@ -111,22 +125,25 @@ impl ResultsFile {
                 "cannot write {}, so close the node before you change its program: {error}",
                 self.name
             );
-            // Cut off the slots, so that a later build cannot mistake stale results for the newest.
-            // Truncating works even on a full disk.
+            // Truncate the file to its header, so that a later build cannot mistake stale results
+            // for the newest. Truncating works even on a full disk.
             let file = self.root.open(&self.name, OpenMode::Create)?;
             file.set_len(file.len()?.min(PART_BYTES as u64))
         })
     }
 
-    /// Writes `results` to the older of the two slots, so that a torn write leaves the newer one
-    /// intact. `open` has the file and the slot written last. Without it, this replaces the whole
-    /// file.
+    /// Writes `results` to the file, which has a header and two *slots* for results. It overwrites
+    /// the older slot, so that a torn write leaves the newer one intact.
+    ///
+    /// `open` has the file and the slot written last. Without it, this replaces the whole file.
     fn write(
         &mut self,
         results: &Results,
         open: Option<(Box<dyn DiskFile>, u64)>,
     ) -> io::Result<()> {
-        // No values have changed, and none were left out since this build started.
+        // Whether this build has nothing to record. An empty `values` does not prove that, because
+        // it omits the changes up to the index `base`. So `base` must also not have moved past the
+        // index at which this build started (`since`).
         let is_unused = results.values.is_empty() && results.base <= self.owner.since;
         let is_missing =
             || self.root.open(&self.name, OpenMode::Read).is_err_and(|it| it.kind() == NotFound);

@@ -155,9 +155,9 @@ pub(crate) fn decide(
     // Count the segments that would remain even after checkpoints have covered the whole log. If
     // those fit, writes only have to wait for the checkpoints.
     let kept = 1 + groups.iter().map(|it| it.age_above(it.unneeded_through)).max().unwrap_or(0);
-    // That calculation leaves out the growth of the states, which is only an estimate until a
-    // checkpoint has stored it. A checkpoint that has hit a full disk counts only if no trim can
-    // free a segment for it.
+    // `settled` is the budget for that test. It leaves out the expected growth of the states, which
+    // is only an estimate. It also ignores a checkpoint that has hit a full disk (`is_stuck`), as
+    // long as a trim can still free a segment for that checkpoint.
     let is_stuck = budget.is_stuck && held >= log.segments;
     let settled = Budget { peaks: budget.peaks - budget.growth, is_stuck, ..budget };
     actions.checkpoints_suffice = settled.missing(kept) == 0 && !log.is_disk_full;
@@ -169,8 +169,9 @@ pub(crate) fn decide(
 
     let oldest = log.segments.saturating_sub(1);
     let limit = &mut actions.limit;
-    // A few retained records of a quiet group must not keep the segments of the busy ones. If only
-    // such records hold the oldest segment, tell the log that it is short of space.
+    // All groups share the segments. A few old records that a quiet group retains can thus keep the
+    // oldest segment from being freed, although checkpoints cover all of it. In that case set
+    // `is_short`, which lets the log copy such records to a newer segment.
     limit.is_short |= groups.iter().any(|it| {
         it.age_above(it.yields_through) == oldest && it.age_above(it.demand.core.covered) < oldest
     });
@@ -193,7 +194,8 @@ pub(crate) fn decide(
             _ if through > covered => Urgency::Now,
             // Only a checkpoint shows how much the deletes have freed.
             _ if is_refusing && has_shrunk => Urgency::Now,
-            // Under a pin, each further checkpoint enlarges the file.
+            // A reader has pinned an older checkpoint, so its pages cannot be reused. An early
+            // checkpoint would only enlarge the file.
             Urgency::Soon if group.demand.file.is_pinned => Urgency::Usual,
             urgency => urgency,
         };
@@ -287,7 +289,8 @@ impl<'a> Budget<'a> {
     /// Sums up the `demands` of all groups, and computes the space that remains for the log.
     fn of(volume: &'a Volume, demands: &[Demand]) -> Self {
         let sum = |part: fn(&Demand) -> u64| demands.iter().map(part).fold(0, u64::saturating_add);
-        // A long log has unapplied entries that may enlarge the state, so set some space aside.
+        // A log that is longer than usual may have unapplied entries, which will enlarge the state.
+        // Set up to `SLACK_SEGMENTS` segments of the disk aside for that.
         let headroom = volume.log.segments.saturating_sub(USUAL_SEGMENTS).min(SLACK_SEGMENTS);
         let capacity = volume.capacity.unwrap_or(u64::MAX);
         let capacity = capacity.saturating_sub(headroom * volume.segment_bytes);
@@ -295,8 +298,8 @@ impl<'a> Budget<'a> {
         let peaks = sum(Demand::peak);
         let log_room = capacity.saturating_sub(peaks);
         let usual = volume.log.bytes + USUAL_SEGMENTS * volume.segment_bytes;
-        // Space is plentiful if, beside a log with its usual growth, the checkpoint files would fit
-        // twice more.
+        // Space is plentiful if the log can grow by `USUAL_SEGMENTS`, and the disk then still holds
+        // the checkpoint files at three times their expected size.
         let is_roomy =
             volume.capacity.is_some() && log_room.saturating_sub(usual) / 2 >= peaks.max(1);
         Self {
@@ -310,7 +313,8 @@ impl<'a> Budget<'a> {
             pinned: sum(Demand::pinned_gain),
             log_room,
             is_roomy,
-            // With much free space, the cause is a limit on the size of a file, and no trim helps.
+            // A checkpoint has failed with a disk-full error. Ignore that if space is plentiful: it
+            // has then hit a limit on file size, and trimming the log would not help.
             is_stuck: !is_roomy && demands.iter().any(|demand| demand.file.is_disk_full),
             has_shrunk: demands.iter().any(|it| it.file.is_disk_full && it.core.has_shrunk),
         }
@@ -320,11 +324,13 @@ impl<'a> Budget<'a> {
         self.peaks - self.files
     }
 
-    /// Returns whether the log must do with one spare (empty segment) less than configured.
+    /// Returns whether the log must keep one *spare* (preallocated empty segment) less than
+    /// configured, because the disk is nearly full.
     ///
-    /// Even a checkpoint that only stores deletes can grow its file into the space of a spare, and
-    /// the file does not shrink again. The log would then lack its minimum space for good. It drops
-    /// a spare instead, if one remains and the next checkpoints need at most half a segment.
+    /// A checkpoint file can grow even when it only stores deletes, and it does not shrink again.
+    /// If that leaves the log less than its minimum space, the node would refuse ordinary writes
+    /// for good. Giving up a spare lowers that minimum. It is allowed only if another spare
+    /// remains, and the checkpoint files are expected to grow by at most half a segment.
     fn must_forgo_a_spare(&self) -> bool {
         self.volume.spares > 1
             && self.reserve() <= self.volume.segment_bytes / 2

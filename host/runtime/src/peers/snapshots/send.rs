@@ -32,8 +32,9 @@ const READ_BACK_PER_SECOND: u64 = 16 << 20;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Starts a task that sends the checkpoint at `index` to the peer `to`, and reports the outcome. It
-/// replaces a running transfer of this group to that peer. `head` is the engine's message that goes
-/// with the snapshot. See [`Snapshots::send`](super::Snapshots::send).
+/// replaces a running transfer of this group to that peer. `head` is a message from the *engine*,
+/// the group's consensus protocol, that goes with the snapshot. See
+/// [`Snapshots::send`](super::Snapshots::send).
 pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Index, head: Bytes) {
     // Pin the checkpoint, so that it stays unchanged during the transfer.
     let begun = shared.group(group).and_then(|side| {

@@ -97,10 +97,10 @@ impl Shared {
         bytes: u64,
     ) -> Result<(), TransferError> {
         let is_stuck = side.is_stuck.load(Ordering::Relaxed);
-        // Usually `free_bytes_min` must remain. A group that is out of space (`is_stuck`) needs
-        // only a quarter of that, because the snapshot replaces its log. But it also needs half the
-        // snapshot's size: a snapshot that barely fits would leave no space for a later, smaller
-        // one.
+        // Usually `free_bytes_min` must remain free after the write. For a group that is already
+        // out of space (`is_stuck`), a quarter of that is enough, because the snapshot replaces its
+        // log. On top of that, half the snapshot's size must remain. If the peers later shrink the
+        // state, the node then still has space to receive that smaller snapshot.
         let least = self.config.free_bytes_min;
         let needed = bytes.saturating_add(if is_stuck { bytes / 2 + least / 4 } else { least });
         let Some(free) = side.store()?.free_bytes().filter(|free| *free < needed) else {
