@@ -262,9 +262,11 @@ impl NodeBuilder {
     /// Opens a node around a custom state machine, without the key, lock and event services.
     async fn open_machine(self, mut machine: Box<dyn StateMachine>) -> Result<Node<()>, NodeError> {
         dropped_nodes::await_release(&self.config).await;
-        // `readers` is set if the machine wraps a database of the application, with its own files.
+        // `readers` answers queries from the application's database. It is `None` unless the
+        // machine wraps such a database, which has its own files.
         let readers = machine.own_disk().and_then(|database| database.readers());
-        // Any pair in a checkpoint of the new machine is state outside of that database.
+        // A machine that wraps a database must keep all state in that database. If its own
+        // checkpoint has any key-value pair, it keeps state elsewhere.
         if readers.is_some() && machine.begin_checkpoint().next().is_some() {
             let problem = "the wrapper of a database has state of its own, which each restart \
                            would lose; keep that state in the database";
@@ -280,7 +282,8 @@ impl NodeBuilder {
         let waits = !self.config.node.open_within.is_zero();
         let opened = self.open_backend(machine, guards.as_ref(), Arc::default()).await?;
         let node = Node::without_services(opened, readers, guards, staleness)?;
-        // A single node activates new versions of its replicated types before the first call.
+        // Unless `open` must not wait, let a single node switch to the program's versions of its
+        // replicated types now, so that even the first call uses them.
         if waits {
             node.upgrade_types_if_alone().await;
         }
@@ -359,8 +362,9 @@ async fn connect(
         // Each TCP connection takes a file descriptor, so fit the limits to those available.
         crate::open_files::tcp::lower_limits(config)?;
     }
-    // A node with corrupt data opens and closes a transport to wait for its peers. Skip that if the
-    // program has passed in its own transport, which could not be reopened.
+    // If the data is corrupt beyond repair, move it aside, so that the node can rejoin empty. That
+    // step opens a transport to reach the peers first, and closes it again. Skip it if the program
+    // has passed in its own transport, which could not be reopened.
     #[cfg(feature = "hosted")]
     if transport.is_none() {
         Box::pin(crate::rejoin::set_aside_if_damaged(config, transports)).await?;
@@ -412,7 +416,8 @@ async fn start(
     }
     // Load the revoked TLS keys before the driver begins to accept connections.
     let revocations = Revocations::load(config, transport.as_ref(), shards)?;
-    // The registry copies `node.cluster`, which the previous step may have set.
+    // Build the registry of drivers only now: it copies `node.cluster`, which `reconcile_cluster`
+    // may have just taken from the TLS certificate.
     let registry = registry.unwrap_or_else(|| drivers.registry(config));
     let env = environment(config, &clock, transport.as_ref(), shards)?;
     let backend = open_driver(config, &registry, env, machine).await?;
@@ -435,8 +440,8 @@ async fn start(
         shards.set_default_rules(rules);
     }
     let tasks = Tasks::new(&backend, &reports);
-    // A node with a transport accepts connections before it has replayed its log, so it must store
-    // the revoked keys separately. Any other node gets them from the log in time.
+    // The log records the revoked keys, but a node with a transport accepts connections before it
+    // has replayed its log. Such a node therefore also keeps them in a file.
     if transport.is_some() {
         tasks.spawn(revocations.keep_stored(config, Arc::clone(&reports)));
     }

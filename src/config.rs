@@ -241,8 +241,11 @@ impl Config {
         }
     }
 
-    /// Makes the configured paths relative to `directory`, and leaves empty ones unset. The callers
-    /// resolve `node.data_dir` themselves, because its default must stay as it is.
+    /// Puts `directory` in front of each relative path in the settings, and leaves empty paths
+    /// empty.
+    ///
+    /// Skips `node.data_dir`. The callers resolve that only if it was set explicitly, because its
+    /// default stays relative to the working directory.
     fn resolve(&mut self, directory: &Path) {
         self.http.resolve(directory);
         self.etcd.resolve(directory);

@@ -20,7 +20,10 @@ pub(crate) fn describe(status: &Status, metrics: &Metrics) -> Option<String> {
     let SpaceMetrics { checkpoint_bytes, reserved_bytes, missing_bytes, log_holder, .. } =
         metrics.space;
     let holder = log_holder.map(|holder| name(holder, status));
-    // This node has its reserve. Report other full voters, a recent shortage, or low space.
+    // `holder` names what keeps the log from being trimmed, such as a slow peer. It is set only if
+    // space was short in the last ten minutes.
+    //
+    // Even if this node lacks no space now, report full voters, a recent shortage, or low space.
     if missing_bytes == 0 {
         if let Some(voter) = metrics.full_voter {
             return Some(format!(

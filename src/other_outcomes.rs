@@ -26,10 +26,12 @@ pub(crate) fn consents(config: &Config, given: Option<String>) -> Option<String>
     given.into_iter().chain(ids).reduce(|all, next| all + "," + &next)
 }
 
-/// Rewrites the data directory of a single node with this build's outcomes, before the node opens.
+/// Lets a single node start although its changed code replays the log with other results than were
+/// recorded. Before the node opens, this rewrites its data directory with the new results. Does
+/// nothing if the replay shows no difference.
 ///
-/// `difference` lists the ids that the operator has accepted, and `types` registers the program's
-/// replicated types. Does nothing if the replay shows no difference.
+/// The error that refuses such a start names an id. `difference` lists the ids that the operator
+/// has passed to override it. `types` registers the program's replicated types.
 pub(crate) async fn accept(
     mut config: Config,
     drivers: Drivers,
@@ -44,7 +46,8 @@ pub(crate) async fn accept(
     if config.cluster.has_secret() {
         config.node.id = stored.node.number();
     }
-    // A switch to the same driver backs up the directory, replays the log, and stores the result.
+    // Reuse the code that converts a directory to another driver. With the same driver as its
+    // target, it backs up the directory, replays the log, and stores the result.
     let mut options = SwitchOptions::default();
     (options.accept_other_outcomes, options.allow_same_driver) = (Some(difference), true);
     let switched = runtime.spawn_blocking(move || {

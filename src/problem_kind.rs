@@ -6,7 +6,7 @@ use quorate_replicator::{Problem, Remedy};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum ProblemKind {
-    /// A move of a namespace is running, or was interrupted.
+    /// The move of a namespace to another consensus group is running, or was interrupted.
     MoveUnfinished,
     /// The state of a group has reached its limit.
     StateFull,
@@ -18,15 +18,16 @@ pub enum ProblemKind {
     SessionsNearLimit,
     /// The disk of the data directory is nearly full.
     DiskSpaceLow,
-    /// An added group does not exist yet, or has not reached this node.
+    /// A consensus group from `shard.added_groups` does not exist yet, or this node has not joined
+    /// it.
     GroupNotJoined,
-    /// The location of the backups has none from the last two intervals.
+    /// The backup location has no backup from the last two intervals of the schedule.
     BackupOverdue,
     /// The last scheduled backup failed.
     BackupFailing,
     /// The last attempt to remove old backups failed.
     PruneFailing,
-    /// Idle namespaces cannot be written to the scratch file.
+    /// Idle namespaces cannot be moved from memory to disk.
     ColdStoreFailing,
     /// A TLS certificate has expired, or will within 30 days.
     CertificateExpiring,
@@ -40,11 +41,13 @@ pub enum ProblemKind {
     JoinFailing,
     /// The revoked TLS keys cannot be written to the data directory.
     RevocationNotStored,
-    /// A group applies nothing, because a command or deadline of the application panics.
+    /// A group has stopped applying its log. Either the application's code panics, or the voters'
+    /// states differ and no majority shows which is right.
     GroupHalted,
-    /// The history, a value or the database differs from that of another member.
+    /// This node's state differs from that of another member.
     StateDiffers,
-    /// A value cannot be read back, so its group stores no checkpoints.
+    /// A value of a replicated type cannot be encoded and decoded again, so its group stores no
+    /// checkpoints.
     ValueNotStorable,
     /// A node of a separately founded or restored cluster runs at an address of this cluster.
     ClusterSplit,
@@ -53,13 +56,15 @@ pub enum ProblemKind {
     VoterSilent,
     /// No member runs at any of the addresses that new nodes and clients use to find the cluster.
     SeedsOutdated,
-    /// The stage of the node cannot be written to the data directory.
+    /// The node cannot write the file that records its phase, such as caught up or removed.
     StageNotStored,
-    /// The etcd API cannot announce its URL, or compact by age.
+    /// The etcd API cannot store this node's URL for its member list, or cannot compact old
+    /// revisions.
     EtcdTaskFailing,
     /// Values of replicated types take more than their namespace or their group may hold.
     ValueOverLimit,
-    /// Effects are held after a restore, or their outbox has not advanced for a minute.
+    /// Effects (outside work that commands queue, such as emails) are paused after a restore, or a
+    /// queue of them has not advanced for a minute.
     EffectsWaiting,
     /// The handler of an effect fails on this node.
     EffectFailing,
@@ -69,9 +74,10 @@ pub enum ProblemKind {
     DataDamaged,
     /// The node has repaired a corrupt file within the last day.
     DamageMended,
-    /// The node cannot store the inventory of its files, or cannot check one of them.
+    /// The node cannot check its files for corruption, or cannot store the list of files to check.
     ScrubFailing,
-    /// A replicated type has a part whose encoding the nodes cannot rely on.
+    /// A part of a replicated type may encode differently on different nodes although its values
+    /// are equal, such as a hash table that the encoder has not recognised.
     EncodingUnstable,
     /// A validator has provably voted or proposed twice with its present key.
     ValidatorEquivocated,
@@ -81,7 +87,8 @@ pub enum ProblemKind {
     ClientsStalled,
     /// A key space of the etcd API refuses all calls, because it is being imported.
     EtcdImportUnfinished,
-    /// A round of the validators has failed in the last minute, although it had `timeout_max`.
+    /// Under driver `quorum`, a round of voting has timed out in the last minute, although it had
+    /// the longest timeout, `timeout_max`.
     RoundsTooSlow,
     /// The node cannot give back the unused space in a checkpoint.
     ShrinkFailing,
@@ -89,7 +96,8 @@ pub enum ProblemKind {
     OpenFilesExhausted,
     /// Writing the log takes longer than `log.stall_timeout`.
     DiskSlow,
-    /// The frames that [`Stateless`](crate::Stateless) keeps take much space, or fill the node.
+    /// The writes that [`Stateless`](crate::Stateless) keeps for subscribers, until the program
+    /// releases them, take much space or fill the node.
     FramesUnreleased,
     /// The protocol version is too old for [`Stateless`](crate::Stateless) to keep frames.
     FramesNotKept,

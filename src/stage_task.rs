@@ -248,9 +248,11 @@ impl StageTask {
     /// Replicates the default access rules, which give all rights to the clients in
     /// `cluster.admin`.
     ///
-    /// Does nothing if the cluster already has rules, or if `stores_rules` is false. That flag is
-    /// set if the cluster's secret names no administrator: a node that joins with only the secret
-    /// would otherwise give every client all rights.
+    /// This is needed if `cluster.admin` names administrators but the cluster's secret does not. A
+    /// node that joins with only the secret would not know them, and would give every client all
+    /// rights. `stores_rules` is true in that case.
+    ///
+    /// Does nothing if `stores_rules` is false, or if the cluster already has rules.
     async fn store_rules(&self, backend: Arc<dyn Backend>) -> Result<(), Error> {
         let Some(shards) = self.shards.as_ref().filter(|_| self.stores_rules) else {
             return Ok(());

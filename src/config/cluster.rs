@@ -22,17 +22,20 @@ use crate::administrators::Administrators;
 pub struct ClusterConfig {
     /// The file with the cluster's secret. The node follows changes of it.
     pub secret_file: PathBuf,
-    /// The `host:port` of further nodes to ask, besides the founders that the secret lists.
+    /// The `host:port` of further nodes through which to find the cluster. The secret itself lists
+    /// the *founders*, the nodes that create the cluster.
     pub join: Vec<String>,
-    /// The IP address and port to listen on. The default is that of the transport's table, or else
-    /// all addresses, with the port of `advertise` or of the first founder.
+    /// The IP address and port to listen on. If empty, `listen` in `[transport.quic]` or
+    /// `[transport.tcp]` applies. Without that, the node listens on all addresses, with the port of
+    /// `advertise` or else of the first founder.
     pub listen: String,
     /// The `host:port` at which the others reach this node. If empty, the node finds it out.
     pub advertise: String,
-    /// The role that the node asks for. A voter stays one.
+    /// The role that the node asks for. Changing this setting does not demote a node that already
+    /// votes.
     pub role: ClusterRole,
-    /// How long a voter must be silent before this node, as a spare or with `replace_silent`,
-    /// replaces it.
+    /// How long a voter must be unresponsive before this node replaces it. This applies only if
+    /// `role` is `spare`, or `replace_silent` is set.
     #[serde(with = "humantime_serde")]
     pub replace_after: Duration,
     /// Whether this node, when it joins as a voter, waits to replace an unresponsive voter instead

@@ -75,7 +75,8 @@ fn written(config: &Config) -> Result<Table, Unwritable> {
     let (own, defaults) = (leaves(config), leaves(&Config::default()));
     let is_set = |key: &str| config.origin(key) != Origin::Default || own[key] != defaults[key];
     let (mut resolved, working) = (config.clone(), std::env::current_dir()?);
-    // Fail now on a path that is not UTF-8. Resolving the paths could hide that error.
+    // Fail now if TOML cannot represent a value, such as a path that is not UTF-8. `own` is empty
+    // in that case, so `is_set` could panic.
     table(config)?;
     resolved.resolve(&working);
     if is_set("node.data_dir") && !config.node.data_dir.as_os_str().is_empty() {

@@ -44,8 +44,11 @@ const MISSES_MAX: u32 = 2;
 /// For how many rounds a node keeps sending its address to a member that has not confirmed it.
 const REPEATS_MAX: u32 = 10;
 
-/// The state that a node shares between sending introductions, answering them, and changing
-/// members.
+/// Keeps the members and their addresses up to date, on a node that has the cluster's secret.
+///
+/// Nodes exchange *introductions*: messages with their ids, requested roles and addresses. The
+/// *healer* plans membership changes from them. The tasks that send and answer introductions share
+/// this state with the task that changes the members.
 #[derive(Debug)]
 pub(super) struct MemberSync {
     node: NodeId,
@@ -53,7 +56,7 @@ pub(super) struct MemberSync {
     network: Arc<Network>,
     /// Weak, so that a dropped node stops.
     backend: Weak<dyn Backend>,
-    /// The origin of the times that the healer gets.
+    /// When this state was created. The healer gets all times as durations since then.
     began: Instant,
     /// Tracks the node's phase, such as serving or removed.
     life: Arc<StageTask>,
@@ -95,7 +98,8 @@ struct Observed {
 }
 
 impl MemberSync {
-    /// Starts from the known addresses in `book`. `cluster.advertise` overrides the node's own.
+    /// Creates the state. `book` has the nodes' addresses that are known so far. If
+    /// `cluster.advertise` is set, it replaces this node's address in `book`.
     pub(super) fn new(
         settings: Settings,
         mut book: AddressBook,
@@ -141,10 +145,11 @@ impl MemberSync {
         );
     }
 
-    /// Introduces this node to the others whenever that is due, and reports failures in `troubles`.
+    /// Periodically exchanges *introductions* with the other nodes: messages with a node's id, its
+    /// requested role and the addresses that it knows. Reports failures in `troubles`.
     ///
-    /// Persists the known addresses in the file `addresses`, and the id of the founding in the file
-    /// `founding`. Returns `None` once the node has been dropped.
+    /// Persists the known addresses in the file `addresses`. The file `founding` gets the random id
+    /// that was drawn when the cluster was created. Returns `None` once the node has been dropped.
     async fn keep_introducing(
         &self,
         mut addresses: StartFile,
@@ -163,7 +168,8 @@ impl MemberSync {
             };
             let is_settled = self.is_settled(&observed);
             if is_settled {
-                // The list of members is current, so forget the addresses of all other nodes.
+                // The node has its role and a leader, and reaches all members. Its list of members
+                // is therefore current, so forget the addresses of all other nodes.
                 self.state.lock().book.retain(|node| own.members.contains(&node));
             }
             if !is_settled || self.is_due(&rounds, &observed) {
@@ -174,8 +180,8 @@ impl MemberSync {
                     problems::of_seeds(&own, &answers, &self.settings.seeds()),
                 );
             }
-            // Report one obstacle: a node that does not get its role, else a failed write of the
-            // addresses, else the trouble from above.
+            // The status has one message for `JoinFailing`. Prefer the reason why some node does
+            // not get its role, then a failed write of `addresses`, and then `trouble`.
             let note =
                 self.state.lock().healer.notes().next().map(|(it, note)| format!("{it}: {note}"));
             let text = self.state.lock().book.to_string();
@@ -308,8 +314,9 @@ impl MemberSync {
         let groups: Vec<_> = groups.map(|(_, group)| group).collect();
         let peers = self.network.status().peers;
         let connected = peers.iter().filter(|peer| peer.state == PeerState::Connected);
-        // Only a peer can report a second process of this node, so that is possible until some dial
-        // has had a result. A node that began with an empty directory cannot be a copy.
+        // This process may be a copy of a running node, such as a cloned machine. Only a peer can
+        // tell it so. Assume that it may be one until some dial has had a result, unless it has no
+        // peers or began with an empty data directory.
         let is_untried = |peer: &PeerStatus| peer.state == PeerState::Connecting { reason: None };
         let has_tried =
             self.settings.own.is_new || peers.is_empty() || !peers.iter().all(is_untried);
@@ -421,7 +428,8 @@ impl MemberSync {
 }
 
 impl Introductions for MemberSync {
-    /// Takes in another node's introduction, and returns this node's own as the answer.
+    /// Handles another node's *introduction*, the message with its id, requested role and known
+    /// addresses. Returns this node's introduction as the answer.
     fn answer(&self, message: &[u8]) -> Result<Bytes, IntroductionRefusal> {
         let theirs = decode_received(message)?;
         let observed = self.observe().ok_or(IntroductionRefusal::ShuttingDown)?;
@@ -431,15 +439,16 @@ impl Introductions for MemberSync {
             self.newcomer.notify_one();
         }
         let mut state = self.state.lock();
-        // The cluster has split if the sender is in another founding that has members and lists
-        // this node's address. Remember where that other part is.
+        // Detect a split: the sender belongs to a separately created cluster, which has members and
+        // lists this node's address. Remember the sender's address, to report it.
         if own.is_foreign_to(&theirs)
             && !theirs.members.is_empty()
             && own.address().is_some_and(|it| theirs.addresses.lists(it))
         {
             state.rival = theirs.address().map(|at| (at.into(), Instant::now()));
         }
-        // Tell the sender why it does not have its requested role yet, if the healer knows.
+        // If the `healer`, which plans membership changes, knows why the sender does not have its
+        // requested role yet, add that reason to the answer.
         let note = state.healer.notes().find(|(node, _)| Some(*node) == theirs.node);
         own.note = note.map(|(_, note)| note.to_owned()).unwrap_or_default();
         Ok(own.encode())

@@ -59,8 +59,10 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads and checks the secret, chooses the address to listen on, and prepares the fixed part
-    /// of this node's introductions.
+    /// Reads and checks the cluster's secret, and chooses the address to listen on.
+    ///
+    /// Also fills in the constant fields of this node's *introduction*: the message in which it
+    /// tells other nodes its id, role and address.
     pub(crate) fn of(config: &Config) -> Result<Self, NodeError> {
         let (cluster, kind) = (config.cluster.clone(), config.transport.kind.clone());
         let failed = |problem| NodeError::Transport { kind: kind.clone(), problem };

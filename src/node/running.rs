@@ -56,9 +56,9 @@ impl<S: ?Sized> Node<S> {
     /// The node refuses clients before this call, and again once it is closed or dropped. A node
     /// without a transport has no such address, and the call does nothing.
     ///
-    /// A node with a database or a low-level state machine refuses requests for keys, locks and
-    /// events. A low-level state machine has no access rules, so its node serves the clients in
-    /// `cluster.admin`.
+    /// A node with a database or a custom `StateMachine` refuses requests for keys, locks and
+    /// events. A custom machine has no access rules unless it wraps the built-in store. Without
+    /// them, `cluster.admin` decides which clients the node serves.
     ///
     /// # Errors
     ///

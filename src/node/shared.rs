@@ -27,7 +27,7 @@ use crate::problems::Problems;
 use crate::revocations::Revocations;
 use crate::tasks::Tasks;
 
-/// The parts that a node shares with the holders of its replicator.
+/// The parts of a running node. The `Node` and the replicator handles that it gives out share them.
 pub(super) struct Shared {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) transport: Option<Arc<dyn Transport>>,
@@ -38,12 +38,13 @@ pub(super) struct Shared {
     pub(super) locks: Option<Locks>,
     /// The thread that moves idle namespaces to disk, if that is enabled.
     pub(super) cooler: Option<Cooler>,
-    /// Activates new versions of replicated types. `None` without such types or a database.
+    /// The task that switches the cluster to a new version of a replicated type once all members
+    /// have it. `None` if the node has neither such types nor a database.
     pub(super) activator: Option<Activator>,
     /// Sends commands and queries to the application's database, if the state machine has one.
     pub(super) database: Option<Arc<quorate_services::state::Link>>,
-    /// A client of the built-in store inside a custom machine or next to a database. That store
-    /// holds the access rules and type versions.
+    /// A client of the store that holds the access rules and type versions. It is set only if the
+    /// node runs a database, or a custom state machine that wraps the built-in store.
     pub(super) guards: Option<Kv>,
     /// Finds the problems that the status lists.
     pub(super) problems: Arc<Problems>,
@@ -62,8 +63,8 @@ pub(super) struct Shared {
     /// Renews the node's TLS certificate. `None` unless the node has a cluster's secret.
     #[cfg(all(feature = "raft", feature = "quic"))]
     pub(super) renewer: Option<Arc<crate::forming::Renewer>>,
-    /// How long the node may serve a read after the right to it was revoked, if it lags or is cut
-    /// off.
+    /// A node that lags or is cut off may not know that a client has lost its access. This limits
+    /// how long it may keep serving that client's reads.
     #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
     pub(super) access_staleness_max: Duration,
 }
@@ -73,9 +74,13 @@ impl Shared {
     pub(super) async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
         let Self { backend, transport, locks, clock, cooler, activator, .. } = self;
         activator.iter().for_each(Activator::stop);
-        // A node has an activator if it runs the application's types or database. The next build
-        // may replay their commands differently, so end with a checkpoint. A single node must write
-        // one. A cluster member only tries, and not with a database.
+        // Decide whether to end with a checkpoint. That matters if the node runs the application's
+        // types or database, which is when it has an `activator`: the application's next build may
+        // replay the logged commands differently.
+        //
+        // A single node must write the checkpoint, because no peer has the results of its commands.
+        // A cluster member only tries, so that its next start can notice a field that the new build
+        // drops from a replicated type. A member that runs a database skips this.
         let last_checkpoint = activator.as_ref().and_then(|_| {
             let status = backend.status();
             match status.groups.iter().all(is_alone) {

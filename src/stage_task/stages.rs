@@ -102,7 +102,11 @@ impl Stages {
         matches!(self.progress, StartProgress::Ended(_))
     }
 
-    /// Advances the progress by `event`, and returns the stage that follows from it.
+    /// Handles `event`, and returns the node's *stage*, which decides which requests it serves.
+    ///
+    /// The stage follows from the event and from `self.progress`, which says how far this process
+    /// has got since its start. That goes from `Behind` over `CaughtUp` to `Settled` (the node has
+    /// its role), and never back.
     pub(super) fn handle(&mut self, event: Event) -> Stage {
         let seen = match event {
             Event::Observed(seen) | Event::CaughtUp(seen) => seen,
@@ -119,13 +123,15 @@ impl Stages {
             _ if seen.lacks_vote || seen.is_outsider => StartProgress::CaughtUp,
             _ => StartProgress::Settled,
         };
-        // A node that is behind may serve only once its access rules are as new as when it last
-        // caught up, before the restart. If it has never caught up, its rules are unknown.
+        // A restarted node must not serve under older access rules than it had before.
+        // `known_policy` is the version of the rules that it had then, or `None` if it has never
+        // caught up.
         let lacks_rules = self.known_policy.is_none_or(|known| seen.policy_version < known);
         match self.progress {
             StartProgress::Behind if lacks_rules && seen.awaits_addition => Stage::Waiting,
             StartProgress::Behind if lacks_rules => Stage::CatchingUp,
-            // Admit requests, so that writes fail at once with the halt as their reason.
+            // All groups have halted, for example after a panic. Admit requests anyway, so that
+            // writes fail at once and name that cause.
             StartProgress::Behind if seen.is_halted => READY,
             StartProgress::Behind => Stage::Resuming,
             StartProgress::CaughtUp => Stage::Serving { awaits_vote: true },

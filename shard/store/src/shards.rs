@@ -193,8 +193,9 @@ impl Shards {
         Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)))
     }
 
-    /// Answers a query about a whole group: the group that `shard` is addressed to, or else its
-    /// home group.
+    /// Answers a query about a whole consensus group, which `shard` only selects. That is the group
+    /// set with `ShardKey::in_group`, or else the namespace's *home*: the group that its name
+    /// hashes to.
     ///
     /// `answer` computes the encoded answer from the group's state. If it refuses, or the group
     /// does not exist, the result is the encoded refusal.
@@ -538,8 +539,8 @@ pub trait ShardsInternals {
     /// Returns whether a query touches so many rows that it should run on a separate thread.
     fn is_slow_query(&self, shard: &ShardKey, query: &[u8]) -> bool;
 
-    /// Returns the node's accountant, which charges slow operations to their principals. The first
-    /// call creates it.
+    /// Returns the node's accountant, which tracks for how long each client's slow operations have
+    /// held up their consensus groups. The first call creates it.
     ///
     /// # Panics
     ///

@@ -106,8 +106,11 @@ pub(crate) struct Rival {
 }
 
 impl Rival {
-    /// Records a hello of the rival, and changes the refusal to `Duplicate` once the connected
-    /// process has proved to be alive.
+    /// Records that this rival, a second process with the peer's node id, has dialled and is
+    /// refused. `active` describes the connection to the first process.
+    ///
+    /// The first process may have crashed, so the refusal starts as `Taken`. It changes to
+    /// `Duplicate` once the first process has proved to be alive.
     fn refuse(&mut self, now: Duration, active: Active, limits: &Limits) {
         let waited = now.saturating_sub(self.first);
         // The connected process is alive if data still arrives from it, or if its connection has
@@ -116,8 +119,8 @@ impl Rival {
         if has_lasted || self.arrived.is_some_and(|before| active.arrived > before) {
             self.refusal = Refusal::Duplicate;
         }
-        // Sample the counter only after a short wait, so that packets sent just before a crash do
-        // not count as a sign of life.
+        // Remember the count of arrived data for the next call. Do so only after a short wait, so
+        // that packets sent just before a crash do not count as a sign of life.
         if waited >= limits.keep_alive / 4 {
             self.arrived = Some(active.arrived);
         }

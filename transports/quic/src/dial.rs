@@ -45,7 +45,8 @@ enum Failure {
 pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
     let mut backoff = Backoff::new(node.limits.backoff_min, node.limits.backoff_max);
     while !peer.is_removed() {
-        // A process that is known to be a duplicate stops dialling. Publish the reason and end.
+        // Stop dialling if another process is known to run under this node's id, such as the
+        // original of a cloned machine. Publish that reason for the status.
         if let Some(reason) = duplicates::reason_not_to_dial(&node, &peer) {
             peer.refused(reason);
             return node.changed();
@@ -70,8 +71,8 @@ pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
                 node.changed();
             }
             Err(Failure::Taken(_, reason) | Failure::TakenElsewhere(reason)) => {
-                // Redial often, so that this process takes over soon if the other process has
-                // crashed.
+                // A peer is connected to another process with this node's id. Redial often, so that
+                // this process takes over soon if that one has crashed.
                 pause_max = node.limits.keep_alive / 4;
                 peer.refused(reason);
                 node.changed();

@@ -68,9 +68,12 @@ impl ForeignAuthorities {
         Ok(Self { verifiers, listed, principals })
     }
 
-    /// Verifies a client's certificate chain. Returns the client, if its common name is mapped, and
-    /// the certificate's remaining lifetime. Returns `None` if none of these authorities has issued
-    /// it, and an error if the chain is invalid or `node` has revoked a part of it.
+    /// Verifies a client's certificate chain against these authorities, which are outside of the
+    /// cluster. `node` is this node's TLS identity, which lists the revoked keys.
+    ///
+    /// Returns `None` if none of the authorities has issued the chain, and an error if it is
+    /// invalid or revoked. Otherwise returns the client and the certificate's remaining lifetime.
+    /// The client is `None` if `principals` has no entry for the certificate's common name.
     pub fn check(
         &self,
         chain: &[CertificateDer<'_>],
@@ -78,8 +81,8 @@ impl ForeignAuthorities {
     ) -> Option<Result<(Option<Subject>, Duration), TrustError>> {
         let (first, others) = chain.split_first()?;
         let mut info = CertificateInfo::from_der(first).ok()?;
-        // Use only the mapped name, because an external authority could put any of the cluster's
-        // subjects into a certificate.
+        // Take the client's name only from `principals`. Ignore the name that the certificate
+        // claims within the cluster, because an external authority could claim any.
         info.subject = certificate::exact_common_name(first)
             .and_then(|name| Subject::client(node.cluster(), self.principals.get(&name)?).ok());
         // `is_allowed` takes the id of a key. No key in the client's chain may be revoked.

@@ -196,8 +196,11 @@ impl PeerVerifier {
         }))
     }
 
-    /// Checks a path whose signatures are valid: the authority has not expired, no key is revoked,
-    /// and a node issuer has signed only a node. `issuer` is the node issuer in the path, if any.
+    /// Finishes the check of the certificate `der`, whose signatures up to `authority` are valid.
+    /// The authority must not have expired, and no key in the chain may be revoked.
+    ///
+    /// `issuer` is the intermediate certificate from the cluster's secret, if the chain has one.
+    /// Nodes sign their own certificates with it, so it must not sign one for a client.
     fn check_path(
         &self,
         der: &[u8],

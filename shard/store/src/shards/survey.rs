@@ -27,7 +27,9 @@ pub fn is_survey(query: &[u8]) -> bool {
     matches!(envelope::open_op(query), Ok((SIZE | PLACEMENTS, _)))
 }
 
-/// Answers a query for which `is_survey` holds. `world` is the state of the group.
+/// Answers an administrator's query about a consensus group: either its size and size limit, or a
+/// page of its moved namespaces. `world` is the state of the group. `is_survey` must be true for
+/// `query`.
 pub(crate) fn answer(world: &World, query: &[u8]) -> Result<Bytes, Refusal> {
     Ok(match envelope::open_op(query)? {
         (SIZE, _) => envelope::encode_answer(&(world.bytes(), world.bytes_max())),

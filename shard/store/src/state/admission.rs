@@ -24,7 +24,8 @@ use crate::envelope::{decode_body, open_op};
 pub(crate) enum AdmissionError {
     #[error(transparent)]
     UnknownType(#[from] UnknownType),
-    /// The activation is of the older kind that runs no migrations, but the new version has one.
+    /// The operation would switch the group to a new version of the type, and that version needs a
+    /// migration of the values. But the operation is `ACTIVATE`, which unlike `DEFINE` runs none.
     #[error(
         "this activation would skip the migration of type `{name}`; upgrade the operator's program"
     )]
@@ -40,10 +41,13 @@ pub(crate) enum AdmissionError {
     Unannounced { name: &'static str, part: UnknownPart },
 }
 
-/// A part of a command that a member may not understand if it still runs the type's active version.
+/// A part of a command that other members may not understand yet.
+///
+/// During an upgrade, this node has a newer version of a replicated type than the *active* one,
+/// which the group has agreed on. Other members may still have only the active version.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnknownPart {
-    /// The application says that this version, which is not active yet, has introduced the command.
+    /// The application declares that the command needs this version, which is not active yet.
     #[error("the additions of version {0}")]
     Version(u32),
     /// The active version may not know this field.

@@ -23,15 +23,15 @@ use crate::store::layout;
 use crate::store::shard::Shard;
 use crate::{envelope, legacy};
 
-/// What the apply thread keeps about the types of its group.
+/// What the apply thread keeps about the application's replicated types in its consensus group.
 #[derive(Debug)]
 pub(crate) struct TypesState {
-    /// The part that readers on other threads share, including the catalog.
+    /// The part that readers on other threads share, such as the version in use of each type.
     pub(crate) group: Arc<GroupTypes>,
     /// The position that precedes the frames of the current batch.
     pub(crate) before_batch: Position,
-    /// Tracks the running call of the application's code, to name it after a panic, and the calls
-    /// to skip.
+    /// Tracks which call of the application's code is running, so that a panic can name it. Also
+    /// lists the calls that an operator has chosen to skip after such a panic.
     pub(crate) steps: Steps,
     /// The latest calls of the application's code, for diagnostics.
     pub(crate) recent: RecentSteps,
@@ -43,19 +43,21 @@ pub(crate) struct TypesState {
     /// The values that have changed since the last stored checkpoint, which a single node saves for
     /// the next build of its program.
     pub(crate) unstored: Unstored,
-    /// The encoding in checkpoints of all values that are not in plain MessagePack. It depends on
-    /// the protocol version.
+    /// The encoding in which checkpoints store values, which depends on the protocol version.
+    /// Values that are still in plain MessagePack, the oldest encoding, do not use it.
     pub(super) marked: Encoding,
-    /// The types that become active at the end of the current batch.
+    /// The new versions of types to which the group switches at the end of the current batch.
     pub(super) defined: Vec<(String, Definition, Shape)>,
     /// The values that have changed or gone since the last checkpoint.
     changed: BTreeMap<ValueId, Arc<Shard>>,
     /// The values as of the last checkpoint, shared with the thread that stores checkpoints.
     pub(super) stored: Arc<Mutex<Stored>>,
-    /// The pairs that this program encodes differently from the restored checkpoint. The next
-    /// checkpoint includes them, so that it equals the one that this program would have written.
+    /// After a code change, this program may encode a restored value differently. These are the
+    /// checkpoint's key-value pairs that differ. The next checkpoint writes them, even if no
+    /// command has changed the value.
     pub(super) corrections: Vec<Pair>,
-    /// Receives the result of reading back the checkpoint that has begun last.
+    /// Before a checkpoint is stored, its values are decoded again as a check. This receives the
+    /// result for the latest checkpoint: the values' digests, or why one cannot be stored.
     review: Weak<OnceLock<Result<Digests, Box<dyn std::error::Error + Send + Sync>>>>,
 }
 

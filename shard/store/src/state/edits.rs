@@ -22,11 +22,15 @@ pub(super) fn of_checkpoint(own: &Type, catalog: &Catalog, losses: Losses) -> Op
     Some(judge(own, (version, shape.and_then(|it| it.default.as_deref())), is_active, losses))
 }
 
-/// Classifies the `losses`, the stored fields that this program's type `own` does not write back:
-/// harmless, declared in `REMOVED`, or lost by accident.
+/// Reports what a new build does to the stored values of one replicated type. The node uses the
+/// report to decide whether the build may start.
+///
+/// `own` is the type as this program defines it. `losses` has the stored fields that it does not
+/// write back. Each is classified as harmless, declared in the type's `REMOVED`, or lost by
+/// accident.
 ///
 /// `version` and `default` are the type's version and default value when the values were stored.
-/// `is_active` is whether the group has already activated this program's shape of the type.
+/// `is_active` is true if the group already uses exactly this program's definition of the type.
 pub(super) fn judge(
     own: &Type,
     (version, default): (u32, Option<&[u8]>),
@@ -46,9 +50,10 @@ pub(super) fn judge(
         of_default.add(own, (default, &Default::default()), &*value);
     }
     for (path, loss) in losses.lost {
-        // Dropping an empty or zero field normally loses nothing. A zero does carry information if
-        // the field's default is not zero. It also does if the program adds a field, which may be
-        // this field under a new name and with another default.
+        // Dropping an empty field loses nothing. Nor does dropping a zero, with two exceptions. If
+        // the field's default is not zero, the zero was set on purpose. And if the program adds a
+        // field, that may be this field under a new name, which would get its default instead of
+        // the zero.
         let has_other_default =
             of_default.lost.get(&path).is_some_and(|it| it.content != Content::Zero);
         let is_blank = match loss.content {
@@ -60,9 +65,8 @@ pub(super) fn judge(
             _ if is_blank => continue,
             // The struct still has the field, but does not serialise it.
             Some(true) => &mut edit.unwritten,
-            // This program has the active shape and lacks the field. So only a program that was
-            // never activated can have written the field, and dropping it loses nothing that the
-            // group uses.
+            // The definition that the group uses lacks the field. Only a build that the group never
+            // switched to can have written it, so dropping it loses nothing that the group uses.
             Some(false) if is_active => continue,
             _ if own.has_removed(&path, version) => &mut edit.removed,
             _ => &mut edit.lost,

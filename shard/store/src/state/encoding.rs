@@ -70,14 +70,15 @@ impl Encoding {
     ///
     /// # Errors
     ///
-    /// The value's `Serialize` fails, or it is nested too deep. The error text lacks a subject,
-    /// which the caller puts in front.
+    /// The value's `Serialize` fails, or the value is nested too deep. The error text is the end of
+    /// a sentence, such as "cannot be encoded". Put the name of the value in front.
     pub fn encode<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
     ) -> Result<Vec<u8>, EncodeError> {
-        // There is no size limit. `echo` decodes bytes as `T` and encodes them again, which shows
-        // the encoder which collections forget their order, and so must be sorted.
+        // There is no size limit. Hash tables must be sorted, but serde does not say which
+        // collections are hash tables. The encoder finds out with `echo`, which decodes bytes as
+        // `T` and encodes them again: a hash table does not keep its order.
         self.encode_with(value, usize::MAX, &echo::<T>)
     }
 

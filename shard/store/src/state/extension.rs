@@ -48,9 +48,9 @@ pub(crate) enum UnknownOperation {
 impl TypesExtension {
     /// Checks that this program can apply an operation as the other members do.
     ///
-    /// `kind` and `body` are the operation of a replicated type. A command must decode without
-    /// losing a field. An activation must name only versions, commands and fields that this program
-    /// has.
+    /// `kind` and `body` are the operation of a replicated type. If it is a command, this program
+    /// must decode it without losing a field. If it switches the group to a version of the type,
+    /// this program must have that version, with its commands and their fields.
     pub(crate) fn check_known(
         &self,
         types: &TypesState,
@@ -68,8 +68,8 @@ impl TypesExtension {
             COMMAND | COMPLETE_EFFECT => {
                 let Some((name, command)) = wire::read_command(kind, body) else { return Ok(()) };
                 let own = self.0.get(name)?;
-                // `since` decodes the command. Only its success matters, not the version that it
-                // returns.
+                // Call `since` only because it decodes the command. Ignore its result, the version
+                // that has introduced the command.
                 (own.since)(command)
                     .map_err(|source| UnknownOperation::Command { name: own.name, source })?;
                 Ok(hidden_fields::check(own, types, command)?)

@@ -196,9 +196,12 @@ impl Image {
     /// Checks that this program can restore the value: decoding and encoding it again must give the
     /// same content.
     ///
-    /// `changed` has the map entries that have changed since the last checkpoint. To save time, the
-    /// check first tries only those and the fields. A result of `Some` names a part whose encoding
-    /// varies although nothing is lost, such as a hash table that the encoder has not recognised.
+    /// A checkpoint stores a value as key-value pairs: one for each entry of its `Map`s, and a few
+    /// chunks with the rest of the value, `self.fields`. To save time, the check first tries only
+    /// those chunks and `changed`, the entries that have changed since the last checkpoint.
+    ///
+    /// Returns `Some` as a warning if nothing is lost but the bytes vary. It names the part that
+    /// varies, such as a hash table that the encoder has not recognised and so has not sorted.
     pub(super) fn read_back(&self, mut changed: Pairs) -> Result<Option<Unstable>, ImageError> {
         // Decodes a value, and encodes it as pairs again.
         let reload = |fields: &[u8], entries: &Arc<Pairs>| {
@@ -217,7 +220,9 @@ impl Image {
                 let is_same = protocol_5::is_read_back(&joined(&pairs), &joined(&again));
                 return if is_same { Ok(None) } else { Err(ImageError::Changes) };
             }
-            // Compare the two values as single encodings, with the entries of their maps in place.
+            // Join the pairs of each value into one encoding, and compare the two. `echo` lets the
+            // comparison decode and encode further bytes, to tell hash tables from ordered
+            // collections.
             let whole = |pairs: &Pairs| with_entries(&fields_of(pairs), pairs);
             let echo = |bytes: &[u8]| {
                 catching(|| whole(&reload(bytes, &Arc::default()).ok()?).ok()).ok()?

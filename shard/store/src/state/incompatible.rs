@@ -49,7 +49,8 @@ pub(crate) enum Part {
     WithinCommand { path: String },
 }
 
-/// What the author of the program can do about a missing [`Part`].
+/// What the author of the program can do if a replicated type lacks a [`Part`] that the consensus
+/// group uses: a version, a command, or a field or variant within a command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Advice {
     /// The program has an older version of the type than the group.
@@ -58,17 +59,18 @@ pub(crate) enum Advice {
     /// Keep the field, or declare its removal. `lines` is the Rust code of that declaration.
     #[error("{keep}; to drop it, declare that in `impl Replicated`: `{lines}`")]
     DeclareRemoval { keep: KeepName, lines: String },
-    /// A new version on a single node may drop a command, but only if serde shows the variants of
-    /// `Command`.
+    /// A single node may drop a command if it raises the type's `VERSION`. Here the removal cannot
+    /// be verified, because serde does not show `Command` as an enum with its variants.
     #[error("keep `Command` an ordinary enum")]
     KeepEnum,
-    /// A new version drops a command, but the group has other members.
+    /// The program raises `VERSION` and drops a command, but the group has other members.
     #[error("keep it, because other members of a cluster may still send it")]
     KeepForMembers,
-    /// A single node drops a variant without a new version.
+    /// The program of a single node drops a command or a nested variant without raising `VERSION`.
     #[error("{0}; to drop it, raise `VERSION`")]
     RaiseVersion(KeepName),
-    /// A member of a cluster drops a variant without a new version.
+    /// The program of a cluster member drops a command or a nested variant without raising
+    /// `VERSION`.
     #[error("{0}")]
     Keep(KeepName),
 }

@@ -104,8 +104,11 @@ impl<'a> ValueLoader<'a> {
         on_deep_stack(|| pending.drain(..).try_for_each(|it| self.decode(&it.0, it.1, it.2)))
     }
 
-    /// Decodes one value of this program's type `own` from its checkpoint `pairs`, and adds it to
-    /// `shard`. Also records where this program would store the value differently.
+    /// Restores one value of a replicated type from a checkpoint, and adds it to `shard`. Also
+    /// records the stored fields that this program would drop.
+    ///
+    /// `own` is the type as this program defines it. `pairs` are the key-value pairs into which the
+    /// checkpoint has split the value.
     fn decode(&mut self, shard: &Shard, own: &Type, pairs: Pairs) -> Result<(), RestoreError> {
         let (id, pairs) = ((shard.key().clone(), own.name), Arc::new(pairs));
         let unreadable = |problem: ImageError| {
@@ -120,16 +123,17 @@ impl<'a> ValueLoader<'a> {
         // Encode the value again, to get the pairs that this program would have stored.
         let image = value.sketch(encoding).and_then(image::Sketch::finish).map_err(unreadable)?;
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
-        // A value needs a valid row that stands for it in the shard's table, and may occur only
-        // once.
+        // The shard has one row per value in `TABLE`, with the value's revision. The checkpoint is
+        // corrupt if that row is missing or invalid, or if the value occurs twice.
         let row = state.cold.is_none().then(|| state.row(TABLE, own.name.as_bytes())).flatten();
         if !row.is_some_and(|row| row::is_valid(row.view())) || state.values.get(id.1).is_some() {
             return Err(damaged("value", &id.0));
         }
         let TypesState { group, stored, corrections, .. } = &mut self.types;
         let mut stored = stored.lock();
-        // If this program's pairs differ from the stored ones, search for fields that it has
-        // dropped. The next checkpoint stores the differences as corrections.
+        // After a code change, this program's pairs may differ from the stored ones. If so, search
+        // for fields that it has dropped. The differing pairs go into `corrections`, which the next
+        // checkpoint writes.
         let changes = stored.restored(&id, image, &pairs, group).map_err(unreadable)?;
         if !changes.is_empty() {
             let entries = if encoding == Encoding::Plain { pairs } else { Arc::default() };
@@ -145,13 +149,14 @@ impl<'a> ValueLoader<'a> {
 
     /// Ends the restore, and returns the state of the group's types.
     ///
-    /// Each value has a row that stands for it in its shard's table. Fails if such a row lacks its
-    /// value.
+    /// A shard has one row in `TABLE` for each of its replicated values, with the value's revision.
+    /// Fails if the checkpoint had such a row without its value.
     pub(crate) fn finish(mut self, shards: &[Arc<Shard>]) -> Result<TypesState, RestoreError> {
         self.decode_pending()?;
         for shard in shards {
             let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
-            // Skip a cold shard: a shard with values always stays in memory.
+            // Skip a shard that is cold (moved to disk). It has no values, because a shard with
+            // values always stays in memory.
             if state.cold.is_none()
                 && (ShardView { state: &state }).len(TABLE) != state.values.len()
             {

@@ -35,14 +35,14 @@ pub(super) struct Losses {
     pub(super) surplus: BTreeMap<String, isize>,
     /// Whether this program writes any entry that the stored values lack.
     pub(super) adds: bool,
-    /// The paths of entries that seemed lost, but that the program does read, as a trial has shown.
-    /// This cache saves repeating the trial.
+    /// The paths of entries that this program reads although it does not write them back, such as a
+    /// field that it reads under an alias. This cache saves testing them again.
     ///
     /// `None` means that the result holds for every entry at the path. `Some(bytes)` means that it
     /// holds only for an entry whose value has these bytes.
     kept: BTreeMap<String, Option<Vec<u8>>>,
-    /// The number of suspects that have needed a trial so far, which `SUSPECTS_MAX` limits. An
-    /// empty suspect has no content to alter, so it gets no trial and does not count.
+    /// How many non-empty entries have needed that test. Each test decodes the whole value, so
+    /// beyond `SUSPECTS_MAX`, entries count as lost without one.
     suspects: usize,
 }
 
@@ -93,11 +93,13 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    /// Compares one part of the stored value with its counterpart `written` in the new encoding, if
-    /// it has one. Descends into lists, maps and structs.
+    /// Searches one part of a stored value for fields that this program drops. Descends into lists,
+    /// maps and structs.
     ///
-    /// `id` is the part's node in the schema, or `Id::MAX` if the schema does not show the part.
-    /// `path` names the part.
+    /// `stored` is the part as it was stored. `written` is the same part after this program has
+    /// decoded and encoded the value, or `None` if the part is gone. `path` names the part, as in
+    /// `users.*.mail`. `id` is its node in the type's schema, or `Id::MAX` if it has none, as
+    /// inside `#[serde(flatten)]`.
     fn value(&mut self, stored: &'a [u8], written: Option<&'a [u8]>, id: Id, path: &str) {
         if Some(stored) == written {
             return;
@@ -127,8 +129,8 @@ impl<'a> Walk<'a> {
                     self.value(item, others.get(number).copied(), *id.unwrap_or(&Id::MAX), &path);
                 }
             }
-            // In the plain encoding, a number stands for a `Map` whose entries are stored
-            // separately.
+            // In plain MessagePack, a checkpoint stores the entries of a `Map` separately, and the
+            // value has only the number of that map.
             (Head::Map(_), _) | (Head::Integer(_), Node::Map(_)) => {
                 let stored = match head(stored) {
                     Head::Integer(map) => {
@@ -149,9 +151,11 @@ impl<'a> Walk<'a> {
         std::ptr::eq(self.own.schema.unwrapped(id), node)
     }
 
-    /// Compares the entries of two maps or structs. In both slices, keys and values alternate.
+    /// Records which entries of one map or struct this program drops or adds.
     ///
-    /// `node` describes the map or struct in the schema, and `path` names it.
+    /// `stored` has the entries as they were stored. `written` has them after this program has
+    /// decoded and encoded the value. In both slices, keys and values alternate. `node` describes
+    /// the map or struct in the schema, and `path` names it.
     fn entries(&mut self, stored: &[&'a [u8]], written: &[&'a [u8]], node: &Node, path: String) {
         let (stored, is_struct) = (stored.as_chunks().0, matches!(node, Node::Struct(_)));
         let mut written = BTreeMap::from_iter(written.as_chunks().0.iter().map(|[k, v]| (*k, *v)));
@@ -177,7 +181,7 @@ impl<'a> Walk<'a> {
                 *self.losses.surplus.entry(own_path.clone()).or_default() -= 1;
             }
             // The entry has a match if the new encoding has a map for a map, a list that is no
-            // shorter, or the same scalar. Otherwise it is a suspect, which `is_kept` tests.
+            // shorter, or the same scalar. Otherwise `is_kept` tests whether the program reads it.
             let is_matched = match (head(value), other.map(head)) {
                 (Head::Map(_), Some(Head::Map(_))) => true,
                 (Head::List(count), Some(Head::List(kept))) => count <= kept,
@@ -190,8 +194,8 @@ impl<'a> Walk<'a> {
                 if let (Node::Map([id, _]), None) = (node, other) {
                     self.value(key, None, *id, &own_path);
                 }
-                // A key that the schema does not know may be user data instead of a field name. Do
-                // not pass it down, so that it appears only at the end of a path.
+                // A key that the schema does not know may be user data, such as a user's name,
+                // instead of a field name. Leave it out of the paths of the parts nested below it.
                 let path = if id.is_some() { &own_path } else { &path };
                 self.value(value, other, *id.unwrap_or(&Id::MAX), path);
             }
@@ -205,12 +209,15 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Returns whether the program reads a suspect: a stored entry without a match in the new
-    /// encoding. If the program does not, records `loss` at `path`.
+    /// Returns whether this program reads a stored entry that did not come back when its value was
+    /// decoded and encoded again. Such an entry is a *suspect*. If the program ignores the entry,
+    /// records `loss` at `path`.
+    ///
+    /// The test is a *trial*: alter the entry's bytes, and see whether the decoded value changes.
     fn is_kept(&mut self, [key, value]: [&[u8]; 2], path: &str, loss: Loss) -> bool {
         let Losses { lost, kept, suspects, .. } = &*self.losses;
-        // Reuse an earlier result for this path. A known loss is tested again only for an entry
-        // with more information.
+        // Reuse an earlier result for this path. If the path is known to be lost, test it again
+        // only if this entry holds more, such as a 7 where the earlier one had a 0.
         if kept.get(path).is_some_and(|known| known.as_ref().is_none_or(|it| it == value)) {
             return true;
         }
@@ -232,11 +239,12 @@ impl<'a> Walk<'a> {
         true
     }
 
-    /// Tests whether the program reads a suspect entry, by altering its key or value and decoding
-    /// again.
+    /// Tests whether this program reads a stored entry that it does not write back. The test, a
+    /// *trial*, alters the entry's key or value, and sees whether the decoded value changes.
     ///
-    /// Returns `None` if the entry is lost, and `Some(None)` if the program reads every entry at
-    /// this path. `Some(Some(bytes))` means that this is shown only for a value with these bytes.
+    /// Returns `None` if the program ignores the entry, which is then lost. `Some(None)` means that
+    /// it reads every entry at this path. `Some(Some(bytes))` means that it reads this entry, whose
+    /// value is `bytes`, but entries with other values need their own trial.
     fn try_out(&self, [key, value]: [&[u8]; 2], loss: Loss) -> Option<Option<Vec<u8>>> {
         let unaltered = self.written.local_hash().ok();
         if self.decode_with(None) != unaltered {
@@ -280,11 +288,11 @@ fn draft(value: &dyn Value) -> Option<Draft> {
     catching(|| Draft::write(usize::MAX, |writer| value.write(writer))).ok()?.ok()
 }
 
-/// Chooses how a trial alters `value`: returns a byte of its first non-empty scalar, and the bits
-/// to flip.
+/// Chooses how to alter the encoded `value`, for the test of whether the program reads it. Returns
+/// a byte of its first non-empty scalar, and the bits to flip in that byte.
 ///
-/// The result is another scalar of the same kind. An altered name ends with a control character, so
-/// it cannot match another field.
+/// The altered bytes are still a scalar of the same kind. An altered text ends with a control
+/// character, so that an altered field name cannot become the name of another field.
 fn changeable_byte(value: &[u8]) -> Option<(&u8, u8)> {
     let last = value.last().filter(|_| content(value) != Content::Empty)?;
     match head(value) {

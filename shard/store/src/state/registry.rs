@@ -225,12 +225,16 @@ impl Registry {
         self.iter().find(|it| it.name == name).ok_or_else(|| UnknownType { name: name.into() })
     }
 
-    /// Checks that this program has everything that a group with this active definition needs.
+    /// Checks that this program can run the replicated type `name` as its group uses it. The
+    /// program needs the group's version or a newer one, and the group's commands with their
+    /// fields.
     ///
-    /// `active` and `shape` are what the group has recorded for the type `name`. `is_alone` says
-    /// that the group has a single member. Only then may a new version drop a command, since no
-    /// other member can send it. The definition still lists that command afterwards, but the shape
-    /// does not.
+    /// The group has recorded its version and the names of its commands in `active`, and the
+    /// commands' schema and the default value in `shape`.
+    ///
+    /// `is_alone` says that the group has a single member. Only then may a new version drop a
+    /// command, since no other member can send it. Afterwards `active` still lists that command,
+    /// but `shape` does not.
     ///
     /// The check passes if this program lacks the whole type. That fails elsewhere, and only if the
     /// group has a value or a command of the type.
@@ -273,8 +277,8 @@ impl Registry {
         };
         // Choose the advice for the error.
         let fields = BTreeSet::from_iter(parts.into_iter().filter(|it| it.1).map(|it| it.0));
-        // A single node need only read the old name. In a cluster, it must also write that name for
-        // the other members.
+        // If a name was changed, advise a serde attribute. A single node need only read the old
+        // name (`alias`). A cluster member must also write it for the others (`rename`).
         let keep = KeepName { attribute: if is_alone { "alias" } else { "rename" } };
         let advice = match (is_newer, is_alone) {
             _ if *version < active.version => Advice::Upgrade,

@@ -30,18 +30,21 @@ const VALUES_MAX: usize = 4096;
 type Encoded<'a> =
     (BTreeMap<&'a str, (u32, Option<&'a ByteString>)>, Vec<(ShardKey, &'a str, &'a ByteString)>);
 
-/// The replicated values of one group that have changed since the last stored checkpoint. All
-/// indexes are those of batches in the log.
+/// The replicated values of one group that have changed since the last stored checkpoint.
+///
+/// A single node saves them, so that the next build of its program need not recompute them from the
+/// log with changed code. All indexes here are those of batches in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Unstored {
-    /// The index after which `values` covers all changes.
+    /// `values` includes every change after this index.
     base: u64,
     /// For each changed value, the index of its last change, and its encoding once that is
     /// computed.
     values: BTreeMap<ValueId, (u64, Option<Vec<u8>>)>,
     /// The index of the last change to any value.
     pub(crate) last_change: u64,
-    /// Whether the values have outgrown the limit since the last checkpoint began.
+    /// Whether tracking has stopped, because the values were too many, too large or could not be
+    /// encoded. It resumes when the next checkpoint begins.
     pub(super) has_overflowed: bool,
 }
 
@@ -65,8 +68,9 @@ impl Unstored {
     /// Encodes the values that have changed since the stored checkpoint at index `checkpoint`, for
     /// [`Application::results`](quorate_replicator::application::Application::results).
     ///
-    /// Also returns the index after which all changes are included. That is `checkpoint`, or a
-    /// later index if values had to be forgotten.
+    /// Also returns an index: the bytes include every change after it. That is normally
+    /// `checkpoint`. It is a later index if the tracked values were discarded, because they were
+    /// too many, too large or could not be encoded.
     pub(crate) fn results(&mut self, world: &World, checkpoint: u64) -> (u64, Vec<u8>) {
         self.base = self.base.max(checkpoint);
         self.values.retain(|_, (index, _)| *index > checkpoint);
@@ -77,10 +81,11 @@ impl Unstored {
         (self.base, encoded)
     }
 
-    /// Encodes the changed values. Returns `None` if one cannot be encoded, or they exceed the
-    /// limit.
+    /// Encodes the values that have changed since the last checkpoint, to save them for the next
+    /// build of the program. Returns `None` if one cannot be encoded, or if together they exceed
+    /// `RESULTS_BYTES_MAX`.
     fn encode(&mut self, world: &World) -> Option<Vec<u8>> {
-        // Give no results while the group has a value that checkpoints cannot store.
+        // Save nothing while the group has a value that checkpoints cannot store.
         world.types().unstorable().is_empty().then_some(())?;
         let (mut free, mut values) = (RESULTS_BYTES_MAX, Vec::with_capacity(self.values.len()));
         for ((namespace, name), (_, content)) in &mut self.values {
@@ -112,8 +117,11 @@ impl Unstored {
     }
 }
 
-/// Returns, for each type, the fields that this program would drop from or add to the values that
-/// another build has saved with [`Unstored::results`]. Fails if a value cannot be decoded.
+/// Checks whether this program can take over the values that the previous build has saved. Returns,
+/// for each type, the fields that it would drop or add. Fails if a value cannot be decoded.
+///
+/// `encoded` comes from [`Unstored::results`], and has the values that changed after the last
+/// checkpoint.
 pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, RestoreError> {
     let (types, values): Encoded<'_> =
         decode_body(encoded).map_err(|it| RestoreError::new(it.to_string()))?;
@@ -125,7 +133,8 @@ pub(crate) fn judge(registry: &Registry, encoded: &[u8]) -> Result<Vec<Edit>, Re
         for (namespace, _, content) in values.iter().filter(|it| it.1 == own.name) {
             losses.add(own, (content, &Arc::default()), &*decode(own, namespace, content)?);
         }
-        // The results do not record the active schema, so do not assume that this program has it.
+        // `is_active` would say that this program defines the type exactly as the group does. The
+        // saved bytes do not show that, so assume that it does not.
         let is_active = false;
         Ok(edits::judge(own, (version, default.map(|it| &**it)), is_active, losses))
     };

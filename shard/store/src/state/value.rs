@@ -110,10 +110,12 @@ impl Values {
     }
 
     /// Captures the value of the type `name` for a checkpoint, or returns `None` if the namespace
-    /// has no such value.
+    /// has no such value. The result is a `Sketch`: an encoding whose hash tables are sorted later,
+    /// while commands run again.
     ///
-    /// A value that is still in [plain](Held::is_plain) MessagePack, the oldest encoding, stays so.
-    /// Any other gets the group's current `encoding`.
+    /// The value gets the group's current `encoding`. The exception is a value that was stored in
+    /// the oldest encoding, [plain](Held::is_plain) MessagePack, and has not changed since the
+    /// group left that encoding. It stays plain.
     pub(super) fn sketch(
         &self,
         name: &str,

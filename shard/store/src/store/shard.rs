@@ -27,16 +27,18 @@ use crate::store::values::Values;
 /// One namespace's state behind a lock. A shard has no task, file or timer of its own.
 pub(crate) struct Shard {
     key: ShardKey,
-    /// Only the apply thread writes, for one run of frames at a time. Readers hold the lock for one
-    /// page. Only the apply thread may lock other shards while holding this lock.
+    /// Only the apply thread writes. It holds the lock while it applies consecutive writes to this
+    /// namespace. A reader holds it for one page of results. Only the apply thread may lock other
+    /// shards while holding this lock.
     ///
-    /// The state may be cold, that is, on disk. To reach rows or changes, lock it through the
-    /// `World`.
+    /// The state of an idle namespace may be *cold*, that is, moved to disk. To reach rows or
+    /// changes, lock it through the group's `World`, which loads it first.
     ///
     /// This is std's lock, because poisoning keeps readers from seeing a half-applied operation
     /// after a panic.
     pub(crate) state: RwLock<ShardState>,
-    /// How many sweeps have passed since the last use. It decides when the shard becomes cold.
+    /// How many sweeps (periodic searches for idle shards) have passed since the last use. It
+    /// decides when the shard becomes cold.
     idle_sweeps: AtomicU32,
 }
 

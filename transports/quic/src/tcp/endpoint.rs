@@ -219,18 +219,19 @@ impl Tls {
     }
 }
 
-/// Turns sockets into connections. Unlike the endpoint, it does not keep the port in use.
+/// Turns sockets into connections. It does not hold the listening socket, so a task that holds it
+/// does not keep the port in use.
 #[derive(Debug)]
 struct Connector {
     tls: Mutex<Tls>,
     limits: Limits,
-    /// [`GRACE`] for a client, and zero for a node.
+    /// For how long new connections cannot time out after one has timed out. A client's upload on a
+    /// slow link could otherwise end each of them. [`GRACE`] for a client, and zero for a node.
     grace: Duration,
-    /// New connections do not time out before this instant. Each timeout moves it to `grace` from
-    /// now.
+    /// When the current grace period ends.
     grace_ends: Arc<Mutex<Instant>>,
     tasks: Arc<TaskSet>,
-    /// The reason for which the endpoint has closed. Each driver has a receiver.
+    /// The reason for which the endpoint has closed. The task of each connection has a receiver.
     closing: watch::Sender<Option<String>>,
 }
 
@@ -239,8 +240,9 @@ impl Connector {
         self.tls.lock().clone()
     }
 
-    /// Starts the driver of a connection whose handshake is complete. `to` is the remote address,
-    /// and `side` says whether this end has dialled or accepted.
+    /// Turns a socket whose TLS handshake is complete into a connection, and spawns the task that
+    /// moves its bytes. `to` is the remote address, and `side` says whether this end has dialled or
+    /// accepted.
     fn start(&self, mut tls: TlsStream<Socket>, to: SocketAddr, side: Side) -> Arc<dyn Connection> {
         let (socket, session) = tls.get_mut();
         // Lift the limit on the bytes that the other end could send during the handshake.
@@ -257,8 +259,9 @@ impl Connector {
         let driver = Driver::new(Arc::clone(&shared), tls, &self.limits, *grace_ends.lock());
         let running = driver.run(self.closing.subscribe());
         self.tasks.spawn(async move {
-            // After a timeout, give the next connections a grace period in which they cannot time
-            // out.
+            // The client's own upload may have caused the timeout, by delaying the answers to
+            // pings. The next connections would time out in the same way, so suspend their timeout
+            // for `grace`.
             if running.await == Err(ConnectionError::TimedOut) {
                 *grace_ends.lock() = Instant::now() + grace;
             }

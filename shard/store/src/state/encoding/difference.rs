@@ -14,11 +14,13 @@ use super::trials::{self, Echo};
 use super::unstable::Unstable;
 use crate::msgpack::Head;
 
-/// Checks that `again`, the result of decoding and encoding `first`, has lost nothing. The known
-/// hash tables must be sorted in both, and in the results of `echo`, which repeats that round trip.
+/// Checks that a value survives decoding. `first` is its encoding, and `again` is the result of
+/// decoding and encoding that. `echo` makes the same round trip for any bytes.
 ///
-/// A difference only in the order of a hash table that the encoder has not recognised is no error.
-/// The result then names that table.
+/// A hash table comes back in another order, which is harmless. In `first`, `again` and the results
+/// of `echo`, the encoder must already have sorted the hash tables that it recognises. If only an
+/// unrecognised one differs, the result is `Ok(Some(..))`, and names that table. Any other
+/// difference is an error.
 pub(crate) fn check(
     first: &[u8],
     again: &[u8],
@@ -37,15 +39,16 @@ pub(crate) fn check(
         Ok::<_, EncodeError>(BTreeMap::from_iter(reordered.into_iter().map(|it| (it.at, it.hash))))
     };
     let mut unexplained = reordered_in(again)?;
-    // Choose the collection to report. Skip one with a `-0.0`: decoding may turn that into `0.0`,
-    // which sorts into another place even if the encoder has recognised the collection.
+    // Choose the collection to report as an unrecognised hash table. Skip one that contains `-0.0`.
+    // Decoding may turn that into `0.0`, which sorts elsewhere, so even a recognised table can
+    // change its order.
     let unnoticed = unexplained.keys().copied().find(|at| !tree.node(*at).has_negative_zero());
     let doubt = |&at: &usize| {
         let count = tree.node(at).count().filter(|count| *count > 1)?;
         Some(Doubt { at, items: 0..count, source: FindingSource::Table })
     };
-    // A collection that forgets its order in a trial is a hash table, which explains the
-    // difference.
+    // Decode each of these collections with its items rearranged. One that does not keep the given
+    // order is a hash table, which explains the difference.
     let doubts = Vec::from_iter(unexplained.keys().filter_map(doubt));
     for at in trials::find_forgetful(&tree, &doubts, echo) {
         unexplained.remove(&at);
@@ -62,11 +65,13 @@ pub(crate) fn check(
     Err(changes(unexplained.into_keys().next().unwrap_or_default()))
 }
 
-/// Returns whether `first` and its echo `again` differ only in the order of maps among `doubts`,
-/// and each such map is shuffled: neither in its old order, nor reversed.
+/// A quick test for hash tables, which the encoder must sort. It saves the slower tests for most
+/// hash maps behind `#[serde(flatten)]`.
 ///
-/// A shuffled map is a hash table, so the encoder can sort it without a trial. That saves the
-/// trials for most flattened hash maps.
+/// `first` is an encoding, and `again` is the result of decoding and encoding it. `doubts` lists
+/// the collections that may be hash tables. Returns true if the two encodings differ only in the
+/// order of such maps, and each map that differs is shuffled: neither in its old order, nor
+/// reversed.
 pub(super) fn is_shuffled(
     first: &[u8],
     again: &[u8],
@@ -78,7 +83,7 @@ pub(super) fn is_shuffled(
         let Some(Doubt { items, source: FindingSource::Table, .. }) = doubts.get(at) else {
             return false;
         };
-        // The new position of each doubted item.
+        // The new position of each item that may come from a hash table.
         let own = indexes.get(items.clone()).unwrap_or_default();
         !own.is_sorted() && !own.iter().rev().is_sorted()
     };

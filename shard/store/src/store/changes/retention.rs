@@ -75,11 +75,13 @@ impl Retention {
         self.bytes = self.runs.iter().map(|(_, bytes)| bytes).sum();
     }
 
-    /// Drops the oldest versions that exceed the limit. The caller must not hold a shard lock.
+    /// Drops the oldest row versions that are retained for watches, until the rest fit the group's
+    /// memory budget. The caller must not hold a shard lock.
     pub(crate) fn trim(&mut self) {
         // Ask the node's memory budget how many of the retained bytes this group may keep.
         let bytes_max = self.budget.request(self.bytes);
-        // Each iteration drops from the oldest run. Prefetch for several iterations at a time.
+        // Each iteration drops from the oldest *run*, a series of consecutive versions of one
+        // shard. Prefetch for several iterations at a time.
         for dropped in 0.. {
             if self.bytes <= bytes_max {
                 break;
@@ -99,8 +101,8 @@ impl Retention {
         }
     }
 
-    /// Prefetches the oldest version of each of the runs that are about to be dropped to free
-    /// `bytes`.
+    /// Loads into the CPU's cache the row versions that `trim` is about to drop to free `bytes`. It
+    /// loads the oldest version of each *run*, a series of consecutive versions of one shard.
     ///
     /// With many namespaces, each run has a single version, and dropping it causes four cache
     /// misses in a row. Prefetching lets the misses of several runs overlap.
