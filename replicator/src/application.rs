@@ -78,8 +78,9 @@ pub trait Application {
     /// A node without peers saves these *results* for the next build of the program, whose code
     /// might compute other values when it replays the log.
     ///
-    /// Returns a log index and the encoding, which has the changes after that index. The index is
-    /// usually `checkpoint`. It is later if all changes would have exceeded [`RESULTS_BYTES_MAX`].
+    /// Returns `(index, bytes)`, where `bytes` covers all changes after the log index `index`.
+    /// Usually `index` is `checkpoint`. If the changed values exceed [`RESULTS_BYTES_MAX`], they
+    /// are left out, and `index` moves past their changes.
     fn results(&mut self, checkpoint: u64) -> (u64, Vec<u8>) {
         (checkpoint, Vec::new())
     }

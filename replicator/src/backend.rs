@@ -93,7 +93,9 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     ///
     /// As for [`propose`](Self::propose). [`ProposeError::SessionEnded`] refers to the first
     /// affected frame; call [`decision`](Self::decision) to learn whether the others were decided.
-    /// If a session has capacity for only some frames, the rest get [`Decision::Timeout`].
+    ///
+    /// A group remembers only a limited number of decisions for each session. If only some of the
+    /// frames fit within that limit, the rest get [`Decision::Timeout`].
     ///
     /// # Cancel safety
     ///
@@ -170,8 +172,8 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
         within: Duration,
     ) -> Result<Position, ReadError>;
 
-    /// Returns the group that decides the frames of `shard`. This is the namespace's home group,
-    /// unless the key is [addressed](ShardKey::in_group) to a specific group.
+    /// Returns the group that decides the frames of `shard`. The hash of the namespace's name
+    /// selects it, unless the key is [addressed](ShardKey::in_group) to a specific group.
     fn group(&self, shard: &ShardKey) -> GroupId;
 
     /// Returns this node's current status. Never blocks on a group.
@@ -305,8 +307,9 @@ pub trait BackendExt: Backend {
         let status = self.status();
         let groups = status.home_groups().len().clamp(1, GROUPS_MAX as usize);
         let mut seen = BTreeSet::new();
-        // Shards map to groups by hash, so try several names per group. The search is bounded
-        // because a remote node's status may list groups that have no shards.
+        // The hash of a shard's name selects one of the *home groups*, those that existed at the
+        // cluster's first start. So try names until each has one. The search is bounded because a
+        // remote node's status may list groups to which no name hashes.
         let name = |number: usize| {
             ShardKey::new(SYSTEM_ORG, &number.to_string()).expect("both names are valid")
         };
@@ -323,8 +326,9 @@ pub trait BackendExt: Backend {
     /// but that this node has not joined yet.
     fn shard_of_each_active_group(&self) -> Vec<ShardKey> {
         let mut shards = self.shard_of_each_group();
-        // Home groups are always active. The keys of added groups come last, and only they have an
-        // explicit group address, so without such a key there is nothing to filter.
+        // Only a group that was added after the cluster's first start can be inactive. The keys for
+        // such groups come last, and only they name their group (`address`). If the last key names
+        // none, skip reading the status again.
         if shards.last().is_some_and(|shard| shard.address().is_some()) {
             let active: BTreeSet<_> = self.status().active_groups().map(|it| it.group).collect();
             shards.retain(|shard| active.contains(&self.group(shard)));

@@ -191,7 +191,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
         None
     }
 
-    /// Returns whether the host keeps every accepted frame until the program
+    /// Returns whether the node must keep every accepted frame for subscribers, until the program
     /// [releases](crate::Admin::release) it, as it does for [`Stateless`](crate::Stateless).
     ///
     /// The result must be the same on all nodes, and must never change back to `false`. A database

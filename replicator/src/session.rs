@@ -43,19 +43,23 @@ const OTHER_PRINCIPAL: &str = "its id was first used by another principal, or wi
 
 /// Proposes payloads and numbers them, so that each is applied at most once.
 ///
-/// The session opens itself in each group on first use. If a group ends it for being idle, the
-/// session continues with a new id. A frame that fails with [`ProposeError::SessionEnded`] is
-/// retried under the new id only if it cannot have been decided before. A frame with an unknown
-/// outcome keeps its id, and is returned as an [`Attempt`].
+/// Each payload is sent as a *frame*, whose id is a session id plus a serial number. The consensus
+/// group remembers its decision on that id, and answers a retry with the same decision. If a
+/// frame's outcome is unknown, the caller gets an [`Attempt`], with which it can retry under the
+/// same id.
 ///
-/// Any number of tasks can share a session. A frame's id is a session id plus a serial number. For
-/// each session id, a group remembers the decisions on up to
-/// [`SESSION_UNSETTLED_MAX`](crate::limits::SESSION_UNSETTLED_MAX) frames, counted from the oldest
-/// attempt that still exists. When a session id is full, the session continues with another.
+/// The session registers its id with each group on first use. If a group ends it for being idle,
+/// the session takes a new session id. It then retries a frame that has failed with
+/// [`ProposeError::SessionEnded`], unless an earlier try of that frame may have been decided.
 ///
-/// An attempt that the application keeps, for example in an error, therefore blocks nothing. Its
-/// outcome is forgotten when its id has been unused for ten minutes, or when 64 ids are full and
-/// the session needs the capacity. Resuming it then returns [`SessionError::Unknown`].
+/// Any number of tasks can share a session. For each session id, a group remembers the decisions on
+/// up to [`SESSION_UNSETTLED_MAX`](crate::limits::SESSION_UNSETTLED_MAX) frames, counted from the
+/// oldest attempt that still exists. When a session id is full, the session continues with another.
+///
+/// Keeping an attempt, for example in an error, therefore never blocks new frames. But its outcome
+/// is not kept forever. It is forgotten when its session id has been unused for ten minutes. Once
+/// 64 session ids are full, old attempts are also given up in favour of new frames. Resuming a
+/// forgotten attempt returns [`SessionError::Unknown`].
 ///
 /// The session follows a namespace that has [moved](Moved). A frame goes to another group only
 /// after its group has rejected it, and then gets a new id.
@@ -63,9 +67,10 @@ const OTHER_PRINCIPAL: &str = "its id was first used by another principal, or wi
 /// If the groups require [signed](Backend::signer) frames, each id has its own key, which signs
 /// every attempt.
 ///
-/// Once the session and its attempts are dropped, it ends in the background. It stays open until
-/// the idle timeout if the program has read its [id](Self::id) or the [frame](Attempt::frame) of an
-/// attempt, with which it can still repeat a write. [`close`](Self::close) ends it in any case.
+/// Once the session and its attempts are dropped, it ends in the background. There is one
+/// exception. A program that has read the session's [id](Self::id), or the [frame](Attempt::frame)
+/// of an attempt, may still use that to repeat a write. The session then stays open until the idle
+/// timeout. [`close`](Self::close) ends it in any case.
 pub struct Session {
     backend: Arc<dyn Backend>,
     pool: Arc<Mutex<Pool>>,
@@ -246,16 +251,18 @@ impl Session {
         let (mut until, mut started_at) = (deadline.min(deadline_after(now, span)), Some(now));
         loop {
             let error = match self.submit(attempt, started_at.take(), until).await {
-                // The group has decided this id with another payload. If the request was
-                // re-encoded, propose its earlier encodings, newest first: the matching one gets
-                // that decision.
+                // The group has decided this id with another payload. The payload may have changed
+                // between tries, as when a field was omitted for an older node. So propose the
+                // earlier payloads, newest first. The group answers the one that it has decided
+                // with that decision.
                 Ok(Decision::Reject(Rejection::IdReused)) => match attempt.earlier_payloads.pop() {
                     Some(earlier) => {
                         attempt.frame.payload = earlier;
                         continue;
                     }
-                    // Only this attempt uses the id, so the group has seen an earlier try under
-                    // another client's name, and may have accepted it. Do not report a rejection.
+                    // No payload matches, yet only this attempt uses the id. Nodes add the client's
+                    // name to a payload, so an earlier try must have had another name. It may have
+                    // been applied, so do not report a rejection.
                     None => ProposeError::Invalid { reason: OTHER_PRINCIPAL.into() },
                 },
                 // If the namespace has moved, take a new id in its new group, and try there.
@@ -318,8 +325,9 @@ impl Session {
     /// Makes one try: proposes the frame, after opening its session in the group if necessary.
     /// `now` is the current time, if the caller has just read it.
     ///
-    /// The argument of `this_try.end` says whether the frame may have reached the log. The ticket
-    /// records that, because such a frame must keep its id.
+    /// The attempt's `ticket` holds the frame's id, and is shared with the attempt's clones.
+    /// `this_try.end(true)` records in it that the frame may have reached the log. Such a frame
+    /// must keep its id, or a retry could apply it twice.
     async fn submit(
         &self,
         attempt: &mut Attempt,

@@ -259,8 +259,9 @@ impl<'a> Service<'a> {
         supervisor::started();
 
         let mut events = Some(node.events());
-        // Reading the status costs more with more groups, so keep `pause` between two reads that
-        // events cause. Without events, read at a twentieth of that rate at most.
+        // The loop reads the node's status after each event, and on a timer. A read costs more with
+        // more groups, so `pause` grows with their number. An event causes a read no sooner than
+        // `pause` after the last one. The timer is at least 20 times slower.
         let pause = node.status().poll_pause();
         let mut tick = tokio::time::interval(POLL_INTERVAL.max(20 * pause));
         let mut certificates_checked_at = Instant::now();
@@ -300,7 +301,8 @@ impl<'a> Service<'a> {
             match status.health {
                 Health::Faulted { cause } => return Ending::Fault(Failure::service(cause)),
                 Health::Waiting { .. } => {}
-                // Start the tasks once the node no longer waits. Later calls do nothing.
+                // Start the application's tasks once the node has replayed its log, knows a leader,
+                // and has no stalled disk. Later calls do nothing.
                 _ => self.tasks.start(opened),
             }
             // Corruption always shows as a problem, so collect the metrics only if there is one.

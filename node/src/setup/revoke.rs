@@ -200,13 +200,16 @@ async fn revoke(
     within: Duration,
 ) -> Result<Vec<(String, String)>, Failure> {
     let own = read(&config.certificate_file)?.swap_remove(0);
-    // A restored cluster can have another id than the directory that has recorded the revocations.
+    // Check that the directory of `--authority` belongs to the connected cluster. Skip that for
+    // `--again`, which repeats the revocations recorded there after a restore: the restored cluster
+    // may have a new id.
     arguments
         .authority
         .iter()
         .filter(|_| !arguments.again)
         .try_for_each(|it| check_directory(it, &own))?;
-    // This fails before anything has changed if the client lacks the right, or the nodes a policy.
+    // Read the access policy first. If this client may not do so, or the nodes keep no policy, the
+    // command then fails before it has changed anything.
     let policies = client.access().policies(within).await;
     let policies = policies.map_err(|error| access::failure(client.kv(), error))?;
     let directory = arguments.authority.as_deref().unwrap_or_else(|| Path::new(""));
@@ -219,7 +222,8 @@ async fn revoke(
         let file = directory.join(node.to_string()).join("node.pem");
         // A node that has the cluster's secret could issue new certificates, so replace the secret.
         ends_rotation = cluster::load(directory)?.has_secret;
-        // A node that has made its own key has received its certificate in a bundle.
+        // Find the node's certificate. If the node has generated its key itself, the certificate is
+        // in the last *bundle*, the file that was issued to it. Otherwise it is in `file`.
         if let Some(bundle) = Bundle::last(directory, node)? {
             keys.push(card::certificate(&bundle.node_certificate)?);
         } else if file.exists() || !ends_rotation {
@@ -302,9 +306,10 @@ async fn revoke(
     if ends_rotation {
         rotate::finish(directory)?;
     }
-    // A node trusts its copy of the policy for writes for up to `WRITE_LEASE`. If it has missed the
-    // revocation, it accepts the revoked key that long, so wait. By then, the next certificate of a
-    // revoked client is valid, too.
+    // A node may check writes against a copy of the policy that is up to `WRITE_LEASE` old. Wait
+    // that long, so that no node still accepts a write with a revoked key. A client's revocation
+    // covers its certificates up to a point in time. The wait also gets past that time, so that the
+    // client's next certificate is valid.
     tokio::time::sleep(WRITE_LEASE + CLOCK_RATE_MARGIN).await;
     if let Some((name, _)) = signer {
         let state = if name == ROOT { "stays valid" } else { "is removed, too" };

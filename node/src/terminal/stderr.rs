@@ -120,9 +120,9 @@ impl Background {
             let count = dropped - self.reported;
             let notice = format!("{count} lines were dropped, because the log was not read\n");
             self.queue.write_all(notice.as_bytes())?;
-            // If the counter has not moved, the notice is queued, and covers all `count` lines.
-            // Otherwise the notice was dropped too. Skip only that one drop, so that the next
-            // notice reports the original lines.
+            // If the counter has not moved, the notice is queued, and all `count` lines are
+            // reported. Otherwise the full queue has dropped the notice too, and counted it as a
+            // lost line. Add 1 to cancel that out. The next notice then reports the `count` lines.
             self.reported += if counter.dropped_lines() == dropped { count } else { 1 };
         }
         Ok(())
@@ -142,8 +142,8 @@ pub(crate) fn flush() {
     let Some(Background { worker, .. }) = background().take() else { return };
     // Nothing is sent: the receiver wakes when `flushing` is dropped, which is after `worker`.
     let (flushing, flushed) = mpsc::channel::<()>();
-    // Drop the guard on another thread. If its own flush times out, it prints a message, and that
-    // can block too.
+    // Dropping `worker` flushes the queue. If that times out, it prints a message, which can block
+    // forever. So drop it on another thread.
     let _ = thread::Builder::new().spawn(move || drop((worker, flushing)));
     let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-/// How one replicated type of this program differs from stored values.
+/// The effect of a code change on stored data: how a replicated type, as this program defines it,
+/// differs from the values that an earlier build has stored.
 ///
 /// A *path* lists the field names from the root of a value, with `*` for the items of a list or a
 /// map, as in `users.*.mail`.

@@ -77,8 +77,11 @@ impl Signer {
         self.resumable.as_ref().map(|(key, _)| &**key)
     }
 
-    /// Returns the signer of an earlier session of this writer, from that session's stored
-    /// [key](Self::key). `self` only supplies the driver's way to build a signer.
+    /// Recreates the signer of an earlier session from its stored private [key](Self::key), so that
+    /// a restarted writer can repeat its frames under their old ids.
+    ///
+    /// Call it on a new signer from the same backend. `self` only supplies the code that loads the
+    /// key; the key of `self` is not used.
     ///
     /// # Errors
     ///

@@ -19,8 +19,8 @@ pub struct Metrics {
     pub reads: Histogram,
     /// The time to write and flush one block of the log. Empty with durability in memory.
     pub log_flushes: Histogram,
-    /// Present while writing the log takes longer than its stall timeout. The text says whether
-    /// another voter is faster.
+    /// A warning, present while writing the log takes longer than `log.stall_timeout`. It also says
+    /// whether a quorum of other voters is much faster.
     pub slow_disk: Option<String>,
     /// The time to store a checkpoint.
     pub checkpoints: Histogram,

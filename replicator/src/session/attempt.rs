@@ -28,8 +28,9 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// Creates an attempt with the ticket's id. If the ticket has followed a move of `shard`, the
-    /// frame is addressed to the namespace's new group.
+    /// Creates an attempt: a frame that can be proposed repeatedly under one id. `ticket` holds
+    /// that id, and the group that must decide it. If the namespace `shard` is known to have moved
+    /// to another group, the frame names that group explicitly.
     #[inline]
     pub(super) fn new(ticket: Arc<Ticket>, shard: &ShardKey, payload: Bytes) -> Self {
         let state = ticket.state.lock();
@@ -82,8 +83,11 @@ impl TicketState {
 }
 
 impl Ticket {
-    /// Returns a ticket for a new id in `group`. If the session knows that `shard` has moved, the
-    /// ticket is for its new group instead. Pass `None` for a frame that must not follow a move.
+    /// Takes a new frame id from `pool`, and returns it as a *ticket*, which all retries of the
+    /// frame share.
+    ///
+    /// The id is for use in `group`. If the namespace `shard` is known to have moved, the id is for
+    /// its new group instead. Pass `None` as `shard` if the frame must go to `group` regardless.
     pub(super) fn new(pool: Arc<Mutex<Pool>>, group: GroupId, shard: Option<&ShardKey>) -> Self {
         let mut locked = pool.lock();
         let moved_to = shard.and_then(|shard| locked.moved_to(shard));
@@ -94,8 +98,11 @@ impl Ticket {
         Self { pool, state: Mutex::new(state) }
     }
 
-    /// Creates the ticket for a frame id that `pool` has already assigned in `group`. `propose_all`
-    /// assigns ids without tickets, and needs one only for a frame that fails.
+    /// Wraps a frame id that `pool` has already assigned in `group`, so that the frame can be
+    /// retried under it. A *ticket* holds the id for an attempt and its clones.
+    ///
+    /// `Session::propose_all` sends many frames with bare ids. It calls this only for a frame that
+    /// fails, to return an attempt to its caller.
     ///
     /// `submitted` says whether the frame may already have reached the log.
     pub(super) fn adopt(

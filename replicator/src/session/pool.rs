@@ -79,8 +79,8 @@ impl Pool {
     /// [Assigns](Self::assign) a new frame id in `group`, to which the namespace `shard` has moved.
     /// Returns the id, and the signer of its session if frames are signed.
     ///
-    /// Also settles the id that the old group has rejected, and remembers the move for later
-    /// frames.
+    /// Also marks the id `rejected` as finished, so that `old_group` may forget its decision.
+    /// Remembers the move, so that later frames go straight to `group`.
     pub(super) fn follow_move(
         &mut self,
         (old_group, rejected): (GroupId, FrameId),

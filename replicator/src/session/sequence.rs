@@ -280,7 +280,8 @@ impl Chunk {
         self.open.iter().take_while(|it| Some(id(it)) == first).count()
     }
 
-    /// Records `decisions`, which belong to the first open frames, in order.
+    /// Records the group's answer to one try. `self.open` lists the frames that have no outcome
+    /// yet, and `decisions` belong to the first of them, in order.
     ///
     /// A frame with a final decision gets its outcome. A frame whose namespace has moved gets a new
     /// id, and goes to `moved`. Frames without a decision stay open for the next try.
@@ -304,8 +305,9 @@ impl Chunk {
                 Ok(Decision::Reject(why)) => Err(SessionError::Rejected(why)),
                 Err(error) => Err(error),
                 Ok(Decision::Timeout | Decision::Undecided) => {
-                    // The sequence stops at a rejection, so drop later frames that were never sent.
-                    // A frame that was sent stays open, because its outcome must be reported.
+                    // Keep the frame for the next try. But the caller's sequence stops at its first
+                    // rejection, so after one, keep only frames that may have reached the log.
+                    // Their outcomes must still be reported.
                     self.open.extend((open.may_commit || !is_rejected).then_some(open));
                     continue;
                 }
@@ -317,11 +319,13 @@ impl Chunk {
         }
     }
 
-    /// Ends the chunk after an error or a timeout. `error` builds a frame's outcome from an attempt
-    /// with which the caller can resume that frame.
+    /// Gives up on this chunk, the frames in flight to one group, after an error or a timeout.
+    /// `error` builds a frame's outcome from an attempt with which the caller can resume that
+    /// frame.
     ///
-    /// The first open frame fails, and so do later ones that may have reached the log. The others
-    /// were never sent, and get no outcome.
+    /// `self.open` has the frames without an outcome. The first of them gets the error, and so does
+    /// each later one that may have reached the log. The others had no effect, and are dropped
+    /// without an outcome.
     fn fail(&mut self, session: &Session, error: impl Fn(Attempt) -> SessionError) {
         for (at, open) in self.open.drain(..).enumerate() {
             if at == 0 || open.may_commit {

@@ -39,10 +39,12 @@ pub const LACKS_FIELD: &str = "the program of the node lacks the field `";
 /// Begins the failure of a query that has run out of time.
 pub const TOO_SLOW: &str = "the query has timed out";
 
-/// Replaces a reason that its session has evicted.
+/// The reason that a retry gets for a rejected frame if the group no longer has the original. A
+/// group keeps only limited bytes of replies and reasons for each client session.
 pub const FORGOTTEN: &str = "forgotten";
 
-/// Precedes the number of a group. The text is so short that a session never evicts it.
+/// Begins the rejection of a write to a moved namespace; the new group's number follows. The text
+/// is so short that the group always keeps it for retries.
 pub(crate) const MOVED: &str = "the namespace has moved to group g";
 
 /// What errors put before the text of their cause. A node passes errors on in this form.
@@ -55,7 +57,7 @@ const WRAPPERS: [&str; 6] = [
     "no node could be reached: ",
 ];
 
-/// The meaning of a frozen text.
+/// The meaning of an error text that is *frozen*: clients parse it, so it must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrozenText<'a> {
     /// The principal lacks a right.
@@ -70,13 +72,14 @@ pub enum FrozenText<'a> {
     UnsafeChange,
     /// The namespace is in this other group, or on the way there.
     Moved(GroupId),
-    /// The group may accept the command once it has activated a version.
+    /// The group may accept the command later, once it has switched to the version of the
+    /// replicated type that the command needs.
     NotActive,
     /// The program of the node does not know this field of the request.
     LacksField(&'a str),
     /// The query has run out of time.
     TooSlow,
-    /// The session has evicted the original reason.
+    /// The frame was rejected earlier, and the group no longer has the reason.
     Forgotten,
 }
 

@@ -86,7 +86,8 @@ pub enum DatabaseError {
         /// The failure, which every later commit reports again.
         source: Arc<Self>,
     },
-    /// The host's records in the database do not match their checksum.
+    /// The bookkeeping that the node stores in the database, such as its log position, does not
+    /// match its checksum.
     #[error(
         "its records do not match their checksum; move it away, and the node rebuilds it from its \
          log or from a peer, or else restore a backup"

@@ -77,17 +77,19 @@ impl Repository {
     ///
     /// # Errors
     ///
-    /// The node or the store fails, or the location has backups of another cluster, of another
-    /// timeline or of a later state. No backup is made then, and the next prune removes the chunks
-    /// that were written.
+    /// The node or the store fails, or the backups at the location do not precede this one. They
+    /// may be of another cluster, of a later state, or of another *timeline*: a restore or a
+    /// recovery begins a new one. No backup is made then, and the next prune removes the data that
+    /// was already written.
     pub async fn backup(
         &self,
         node: &dyn Replicator,
         options: &BackupOptions,
     ) -> Result<Created, BackupError> {
-        // Let the node prepare its state before taking the lease, because that can take long and
-        // the lease blocks other processes. With `unless_running`, take the lease first: if another
-        // backup is running, the node need not prepare anything.
+        // The lease is a marker at the backup location that keeps prunes from deleting data.
+        // Preparing the node's state can take long, so do that before taking the lease. With
+        // `unless_running`, take the lease first: the call fails if another backup is running, and
+        // the preparation would be wasted.
         let begun = match options.unless_running {
             true => None,
             false => Some(self.begin(node, options, self.list().await?).await?),
@@ -115,8 +117,11 @@ impl Repository {
         Ok(Begun { ids, previous, source })
     }
 
-    /// Writes a backup while the caller holds `lease`. `begun` is the state that the node has
-    /// prepared before the lease was taken, if any.
+    /// Writes a backup: first the data, in *chunks* that backups share, and then the manifest that
+    /// lists them.
+    ///
+    /// `lease` is the caller's marker at the backup location, which keeps new prunes from deleting
+    /// chunks. `begun` is the state to back up, if the node has already prepared it.
     async fn create(
         &self,
         node: &dyn Replicator,
@@ -135,7 +140,9 @@ impl Repository {
         // These chunks need not be written again. A full backup rewrites all.
         let stored = if options.full { HashMap::new() } else { chunks::list(&self.store).await? };
         let (owner, mut manifest) = (Owner::of_source(&*source), Manifest::new(&*source));
-        // The predecessor must be of the same cluster and timeline, and not of a later state.
+        // This backup must continue the previous one: it must be of the same cluster, and not of an
+        // earlier state. A restore or a recovery in between begins a new *timeline*, which is
+        // refused too.
         if let Some(previous) = &previous {
             owner.check(&self.store, previous)?;
             self.check_successor(previous, &manifest.head)?;
@@ -162,7 +169,7 @@ impl Repository {
         lease.renew().await?;
         self.store.put(&repository::name(id), bytes.into()).await?;
         let backup = manifest.info(id);
-        // Report whether any moment since the predecessor can be restored.
+        // Report whether every moment between the previous backup and this one can be restored.
         let continues = previous.map(|previous| backup.continues(&previous));
         Ok(Created { backup, written_bytes, continues })
     }

@@ -514,8 +514,8 @@ impl StateMachine for ShardMachine {
             // operations.
             Err(_) if is_move(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
             Err(unknown @ Refusal::UnknownKind { .. }) => return Err(unknown.to_string()),
-            // Nodes hash the refusal of a decided frame, so its text is fixed. This text is not
-            // hashed, and so can give advice.
+            // Give advice instead of the text of `Refusal::UnknownVersion`. That text cannot be
+            // improved, because it appears in replies, whose hashes the nodes compare.
             Err(Refusal::UnknownVersion { version }) => {
                 return Err(format!(
                     "the payload begins with byte {version}, so it is no operation that the \
@@ -526,7 +526,8 @@ impl StateMachine for ShardMachine {
             // A malformed payload is malformed in every version, and is refused when applied.
             Ok(_) | Err(_) => {}
         }
-        // A frame that selects a version of the application's validation rules needs that version.
+        // An application can register numbered versions of its rules for validating writes. If this
+        // frame switches to such a version, this program must have it.
         match RuleBook::version_of(frame) {
             Some(Ok(version)) => {
                 self.extensions.rules.check_version(version).map_err(|error| error.to_string())

@@ -55,7 +55,8 @@ impl Services {
     /// administrators of `cluster` to match.
     pub(crate) fn of(cluster: &mut Cluster, arguments: &InitClusterArgs) -> Result<Self, Failure> {
         // Start from the earlier settings: the file of `--like`, or else the `node.toml` next to
-        // the data directory of `--from`, if that node has a secret.
+        // the data directory of `--from`. The latter counts only if a `secret.key` is beside it,
+        // because `inherit` accepts only the settings of a cluster with a shared secret.
         let beside = cluster.from.as_ref().map(|(_, data)| data.with_file_name(NODE_FILE));
         let beside =
             beside.filter(|file| file.with_file_name("secret.key").exists() && file.exists());
@@ -164,8 +165,10 @@ fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Files), Failure
         eprint_line(&format!("unless --backup is given, the new cluster backs up to {url}\n"));
     }
     let (mut files, directory) = (Files::new(), file.with_file_name(""));
-    // `cluster.admin` goes into the new secret, so take the administrators from the earlier secret.
-    // If only `node.toml` names them, clear the field: that setting stays in `table`.
+    // A cluster can name its administrators in its secret file, or in `node.toml`. Keep them where
+    // they were. Those of `node.toml` are already in `table`. The field `cluster.admin` goes into
+    // the new secret file, so it gets the names in the earlier one, which may be none. If neither
+    // file names any, the field keeps its value.
     let secret = ClusterSecret::read(&directory.join(&config.cluster.secret_file));
     let of_secret = secret.map(|text| ClusterSecret::admin_in(&text)).unwrap_or_default();
     if !of_secret.is_empty() || !config.cluster.admin.is_empty() {

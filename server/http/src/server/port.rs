@@ -114,9 +114,11 @@ impl Port {
 
     /// Loads the credentials, and binds `address`, without serving yet.
     ///
-    /// The port takes its settings from `[http]`, except that `tls` replaces `http.tls`. It uses
-    /// the TLS identity of `client` if given, or else the node's. `etcd` has the further TLS
-    /// settings of the etcd port.
+    /// The port takes its settings from the section `[http]` of `config`, except that `tls`
+    /// replaces `http.tls`. `etcd` adds the TLS settings that only the etcd API has.
+    ///
+    /// If `client` is given, the port takes its TLS identity from that client configuration.
+    /// Otherwise it uses the node's.
     fn new(
         config: &Config,
         address: SocketAddr,
@@ -205,8 +207,9 @@ impl Port {
         node: Option<Arc<AnyNode>>,
         handler: Handler,
     ) -> Result<Server, ServerError> {
-        // The guard supplies the node's readiness, revocations and TLS identity. Without a node,
-        // use the one that was set on the port.
+        // `guard` tells the port when to serve requests, which keys are revoked, and which TLS
+        // identity to present. It comes from `node`, or else from `self.guard`. `impatience` picks
+        // the requests that wait only briefly for a node that is not ready.
         let (guard, impatience) = (node.as_deref().map_or(self.guard, Guard::of), self.impatience);
         self.listener.start(name, node.as_ref(), guard, |acceptor, hosts| {
             if let Some(node) = &node {
@@ -330,10 +333,12 @@ async fn when_admitted(
     handler: Handler,
 ) -> Response {
     let Accepted { acceptor, handshake, .. } = &*client.0.accepted;
-    // The port does not know its protocol, so any request may write. Wait as for a write.
+    // Only `handler` understands the request, so assume that it writes, and wait until the node may
+    // take writes.
     let is_write = true;
     let admission = handshake.admit(&acceptor.life, &acceptor.credentials, is_write);
-    // Some requests have a shorter timeout, with a response of their own.
+    // `impatience` gives some requests a shorter timeout, and the response to send after it. An
+    // example is an etcd call that asks to fail while there is no leader.
     let admitted = match (client.0.impatience)(request.headers()) {
         None => admission.await,
         Some((within, answer)) => match tokio::time::timeout(within, admission).await {

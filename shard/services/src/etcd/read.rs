@@ -27,14 +27,19 @@ pub(crate) fn newest_of<'a: 'k, 'k>(
     view: ShardView<'a>,
     keys: KeyRange<'k>,
 ) -> impl Iterator<Item = (&'k [u8], Version)> + use<'a, 'k> {
-    // A lookup is faster than a range.
+    // As in etcd, an empty `end` selects only `keys.key`. Look that key up directly, which is
+    // faster than iterating over a range.
     let one = keys.end.is_empty().then(|| Some((keys.key, newest(view, keys.key)?))).flatten();
     let (from, to) = keys.bounds();
     let many = (!keys.end.is_empty()).then(|| view.range(KEYS, from, to)).into_iter().flatten();
     one.into_iter().chain(many.map(|(key, row)| (key, Version::decode(row.bytes()))))
 }
 
-/// Follows a key from `version` back to the one at a readable `revision`, if it was live then.
+/// Returns the version that a key had at `revision`, or `None` if the key did not exist then.
+/// `revision` must not be compacted.
+///
+/// Each version links to earlier ones, so this walks back from `version`. `meter` counts the rows
+/// that it visits.
 pub(crate) fn live_at(
     view: ShardView<'_>,
     mut version: Version,
@@ -44,7 +49,9 @@ pub(crate) fn live_at(
     while version.place.revision > revision {
         meter.count_row();
         let next = if version.far.revision > revision { version.far } else { version.previous };
-        // Of the versions that a readable revision leads to, the sweep removes only tombstones.
+        // `far` skips many versions at once, and `previous` only one. If the row at `next` is
+        // missing, it was the record of a delete: compaction removes no other version that this
+        // walk can reach. The key then did not exist.
         version = Stored::at(view, next)?.version;
     }
     version.is_live().then_some(version)
@@ -55,8 +62,11 @@ pub(crate) fn pair(view: ShardView<'_>, version: &Version) -> Option<KeyValue> {
     Stored::at(view, version.place).map(|stored| stored.pair())
 }
 
-/// Reads the keys of `range` at `revision`, which must not be compacted. The page ends early once
-/// `meter` is spent, or its pairs have reached `bytes_max`.
+/// Reads the keys of `range` at `revision`, which must not be compacted.
+///
+/// The result may be only a part, with the key at which to continue. It ends when its key-value
+/// pairs reach `bytes_max`, or when `meter` has counted its limit of visited rows. That limit keeps
+/// a read from blocking writers for long.
 pub(crate) fn scan(
     view: ShardView<'_>,
     range: &Range<'_>,
@@ -81,8 +91,9 @@ pub(crate) fn page(view: ShardView<'_>, range: &Range<'_>, revision: i64) -> Pag
         && !range.keys.end.is_empty();
     let matched_max = if takes_first_keys { range.limit } else { u64::MAX };
     let mut page = scan_until(view, range, revision, (PAGE_BYTES_MAX, matched_max), meter);
-    // If the scan has stopped for that reason, only count the remaining keys. If the fast count
-    // declines, scan them with a limit of 0, which returns no pairs.
+    // If the scan has stopped at `limit`, the remaining keys only need counting. `count` returns
+    // `None` if too many writes follow `revision`. Then scan the keys with a limit of 0, which
+    // counts them but returns no pairs.
     if let Some(key) = page.next.take_if(|_| page.matched == matched_max) {
         let keys = KeyRange { key: &key, ..range.keys };
         let rest = count(view, keys, revision).unwrap_or_else(|| {
@@ -139,7 +150,11 @@ fn count(view: ShardView<'_>, keys: KeyRange<'_>, revision: i64) -> Option<Page>
     Some(Page { count, next, ..Page::default() })
 }
 
-/// Like [`scan`], but also stops once `matched_max` keys have matched.
+/// Reads the keys of `range` at `revision` like [`scan`], with one more limit: `matched_max` keys
+/// that pass the range's filters on revisions.
+///
+/// It also stops when the result reaches `bytes_max`, or `meter` has counted too many visited rows.
+/// The page's `next` is then the key at which to continue.
 fn scan_until(
     view: ShardView<'_>,
     range: &Range<'_>,

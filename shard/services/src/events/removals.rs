@@ -50,9 +50,12 @@ pub(crate) fn last_place(context: &ShardContext<'_>, stream: &str) -> Place {
 
 /// Records that the events of `stream` up to `latest` are removed.
 ///
-/// Readers use the records to detect that they have missed events. Only the last `REMOVALS_KEPT`
-/// records name their stream. An older record is merged into a watermark: the latest removed
-/// position in its partition, which is a subset of the streams.
+/// Readers use the records to detect that they have missed events. To bound the table, only the
+/// last `REMOVALS_KEPT` records are kept.
+///
+/// Streams are divided into *partitions* by a hash of their names. Each partition has a
+/// *watermark*: the latest position among its evicted records. A reader that is behind the
+/// watermark may have missed events.
 pub(crate) fn record(
     context: &mut ShardContext<'_>,
     stream: &str,
@@ -68,8 +71,9 @@ pub(crate) fn record(
         let (forgotten, its_stream) = keys::place(keys::number(row.bytes()).1);
         let partition = [partition(keys::text(its_stream))];
         context.remove(keys::REMOVALS, &oldest);
-        // Raise only the watermark of that stream's partition. `LATEST` covers all partitions, so
-        // it also reports a loss to readers that lag in other partitions and have missed nothing.
+        // Raise the watermark of that stream's partition, so that readers of other partitions see
+        // no false loss. Under an old protocol version, raise `LATEST` instead, the watermark that
+        // applies to all partitions. All nodes must apply an old log in the same way.
         let key = if legacy::forgets_removals_everywhere(context.protocol()) {
             keys::LATEST
         } else {

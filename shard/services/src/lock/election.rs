@@ -86,10 +86,12 @@ impl Election {
         self.run_with("", LockOptions::default(), task).await
     }
 
-    /// Like [`run`](Self::run), with the value and the options of a [campaign](Self::campaign).
+    /// Like [`run`](Self::run), with the arguments of a [campaign](Self::campaign): a `value` that
+    /// others can read while this candidate leads, such as its address, and the lock's `options`.
     ///
-    /// `options.wait` and `options.metadata` are ignored, as in a campaign. `options.holder` is
-    /// also ignored, because a leader that resumed its lock would run with the same token again.
+    /// Each run of `task` must get a larger fencing token than the last. `options.holder` is
+    /// therefore ignored: under a fixed holder name, a candidate could get its earlier lock back,
+    /// with the old token. `options.wait` and `options.metadata` are ignored too, as in a campaign.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]

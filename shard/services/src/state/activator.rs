@@ -130,11 +130,14 @@ fn is_old_copy(group: &GroupStatus) -> bool {
     group.members.len() + group.learners.len() == 1 && legacy::awaits_rise(group)
 }
 
-/// Takes the next steps towards activating this node's types in one group: announces them, and
-/// activates each type that all members have announced.
+/// Takes the next step towards letting one group use the replicated types of this program.
 ///
-/// `node` is this node, and `shard` is any namespace that routes requests to `group`. An error also
-/// reports that a new version still waits for other members.
+/// Each member first *announces* its types in the log: their versions and commands, and then their
+/// *shapes* (command schema and default value). Once all members have announced the same, the type
+/// is *activated*, and the group accepts its new commands.
+///
+/// `node` is this node, and `shard` is any namespace that routes requests to `group`. Fails if a
+/// request fails, or if a new version cannot be used because some members have not announced it.
 async fn settle(
     types: &Types,
     node: NodeId,
@@ -149,9 +152,10 @@ async fn settle(
         // nodes that are not validators yet would thus keep erasing each other's announcements.
         return Ok(ActivationProgress::Waiting);
     }
-    // Read locally first: while this node only waits, a read barrier would keep an idle group
-    // awake. Before finishing, check again with a linearizable read. The log may end with an
-    // announcement that this node made while it ran another program, and has not applied yet.
+    // Make two passes. The first reads local state, because this function is polled, and repeated
+    // linearizable reads would keep an idle group busy. If that pass finds nothing to do, the
+    // second confirms it with a linearizable read. That catches an announcement by this node's
+    // previous program that is in the log, but not applied yet.
     //
     // A single node skips the local read. It may still be replaying its log, and must not mistake
     // its state for an empty one.
@@ -160,7 +164,9 @@ async fn settle(
         let options = types.read_options().consistency(consistency);
         // The status of each type that this node's program has.
         let own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
-        // Fetch the group's status again, since the node may have replayed more of its log by now.
+        // An announcement is a write, and would upgrade the data format of a single node with old
+        // data. Hold it back if the types work without it. Use a fresh status for this check, since
+        // the node may have replayed more of its log by now.
         let replayed = types.kv.session().backend().group_status(group.group);
         if replayed.as_ref().is_some_and(is_old_copy) && own.iter().all(is_usable) {
             return Ok(ActivationProgress::HeldBack);

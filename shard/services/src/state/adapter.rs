@@ -8,9 +8,11 @@ use quorate_shard::state::wire::{Request, is_not_active};
 /// Decides how to retry a command that a node refused after an earlier attempt had an unknown
 /// outcome. An *attempt* is a proposed frame that the session can propose again under the same id.
 ///
-/// Returns the attempt to resume, if omitting a field or waiting for the type's activation can
-/// overcome the refusal. The command keeps its frame id, because the earlier attempt may have been
-/// applied.
+/// Returns the attempt to resume in two cases that occur during an upgrade. The node's program may
+/// lack a field of the command, which can be omitted if it has its default value. Or the group has
+/// not yet switched to (*activated*) the version of the replicated type that the command needs.
+///
+/// The command keeps its frame id, because the earlier attempt may have been applied.
 ///
 /// `codec` decodes and encodes the command's Rust type. `unwrap` extracts the command from an
 /// encoded operation, and `wrap` does the reverse.

@@ -108,10 +108,11 @@ impl<C> Commands<C> {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::Conflict`]: the reader has fallen behind the log, or the namespace has moved.
-    ///   Read the state again with `query_with_cursor`, and start a stream at that cursor.
-    /// - [`ErrorKind::Invalid`]: this program cannot decode the command, or is older than the
-    ///   nodes' program of the type and would ignore a field. The next call goes on after it.
+    /// - [`ErrorKind::Conflict`]: the log no longer has the next command, or the namespace has
+    ///   moved to another group. Read the state again with `query_with_cursor`, and start a stream
+    ///   at that cursor.
+    /// - [`ErrorKind::Invalid`]: this program cannot decode the command, or would lose a field of
+    ///   it because the nodes run a newer program. The next call skips that command.
     /// - Any other kind: the stream has ended. Another can start at its [cursor](Self::cursor).
     ///
     /// # Cancel safety
@@ -227,8 +228,9 @@ impl Handler for Forwarder {
         if batch.is_empty() {
             return Ok(());
         }
-        // Returning advances the subscription's cursor, so first let the stream read where it
-        // starts.
+        // The stream's constructor copies the subscription's cursor as its starting point. Wait
+        // until it has done so. That cursor advances when this method returns, so a later copy
+        // would be past commands that the reader has not seen.
         self.has_started.clone().wait_for(|it| *it).await.map_err(HandlerError::new)?;
         let selected = batch.iter().filter_map(|Accepted { position, frame }| {
             let command = frame.payload.slice_ref((self.select)(&frame.payload)?);

@@ -20,15 +20,17 @@ use crate::envelope::denial::Denial;
 #[derive(Clone, Debug)]
 pub struct DefaultRules {
     policy: Arc<Policy>,
-    /// Whether a plain `quorate access grant` works in this cluster. Selects a denial's advice.
+    /// Whether a denial advises running `quorate access grant`, or else changing the nodes'
+    /// settings.
     can_grant: bool,
 }
 
 impl DefaultRules {
     /// Gives `administrators` all rights, and other principals none.
     ///
-    /// `can_grant` says whether a plain `quorate access grant` works in this cluster. If it does, a
-    /// denial suggests that command. Otherwise, a denial suggests changing the nodes' settings.
+    /// `can_grant` only selects the advice in a denial: to run `quorate access grant` if it is
+    /// true, or else to change the nodes' settings. It is false where that command alone would not
+    /// help, as in a Byzantine cluster, whose rules also need signing keys.
     ///
     /// # Errors
     ///
@@ -76,7 +78,8 @@ impl DefaultRules {
         check: impl FnOnce(&Policy) -> Result<(), Denial>,
     ) -> Result<(), Denial> {
         check(&self.policy).map_err(|mut denial| {
-            // This fixed text says that the rules come from a setting of the node.
+            // `DEFAULT_RULES` says that only the names in the setting `cluster.admin` have rights.
+            // "That setting" in the advice below refers to it.
             denial.message += DEFAULT_RULES;
             denial.message += &match self.can_grant {
                 true => format!(

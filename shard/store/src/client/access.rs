@@ -203,9 +203,10 @@ impl Access {
             let mut next = match edited(current, &defaults, &edit) {
                 Ok(next) => next,
                 Err(error) => {
-                    // A change such as a revocation fails when it is repeated, so check whether an
-                    // earlier attempt with this idempotency key succeeded. The probe never takes
-                    // effect, so a reply of `true` can only be that attempt's stored reply.
+                    // `edit` may have failed only because an earlier call with this idempotency key
+                    // has already made the change. To find out, send `probe`, a change that always
+                    // fails, under the same key. If the group replies `true`, that is the stored
+                    // reply of the earlier call.
                     let (shard, probe) = (&copies[0].shard, Change::encode_probe());
                     if key.is_some() && self.propose(&self.kv, shard, probe, within).await? {
                         return self.sync(within).await;
@@ -218,10 +219,10 @@ impl Access {
             if next == *current && key.is_none() {
                 return Ok(next);
             }
-            // Nodes add the author's name to writes only once a policy exists, and rules deny
-            // writes without a name. So before the first policy, this iteration only installs an
-            // empty one. The next iteration adds the rules, when the writes in flight already have
-            // names.
+            // The first policy is installed in two steps. Rules deny writes that lack their
+            // author's name, and nodes add that name only once a policy exists. Rules in the first
+            // policy would thus deny the writes in flight. So this iteration installs an empty
+            // policy, and the next one adds the rules.
             let is_preparation = current.version() == 0;
             next.follow(current);
             check_size(&next)?;
@@ -349,7 +350,8 @@ impl Access {
         within: Duration,
     ) -> Result<Policy, KvReadError> {
         let options = ReadOptions::default().within(within);
-        // Without this flag, the node omits revocations and total size limits, for older clients.
+        // Ask for the whole policy. Without this flag, the node assumes an older client, and omits
+        // the parts that it would not know: revocations and total size limits.
         let knows_additions = true;
         let encoded: Bytes = self.kv.ask(shard, kind, &knows_additions, options).await?;
         Policy::decode(&encoded)

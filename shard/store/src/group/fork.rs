@@ -43,8 +43,11 @@ pub(crate) struct RevisionTooHigh {
     highest: u64,
 }
 
-/// Checks, before `timeline` begins, that its revisions stay short if `clock` is the coarse one.
-/// `world` is the state of all namespaces of the group.
+/// Checks that a restore or a recovery can honour `--short-revisions`, which promises revision
+/// numbers below 10^14. `clock.is_coarse` says whether that option was given.
+///
+/// A restore or a recovery begins a new `timeline`, whose revisions start above all earlier ones.
+/// This fails if that start would exceed `COARSE_MAX`. `world` has the group's namespaces.
 pub(crate) fn check(
     world: &World,
     timeline: &Timeline,

@@ -25,7 +25,8 @@ pub(crate) fn undone<'a>(
 ) -> Option<BTreeMap<&'a [u8], Option<RowView<'a>>>> {
     let mut rows = BTreeMap::new();
     if revision < view.revision() {
-        // A restore makes the revision jump. Changes from before a jump cannot be undone.
+        // A restore from a backup makes the revision number jump ahead. `start` returns the
+        // revision of the first change to undo, or `None` if `revision` is from before such a jump.
         let from = view.state.jumps.start(revision + 1)?;
         let later = view.state.retained.after(from - 1)?;
         // The changes come oldest first. So the first change of a key has replaced the row that the

@@ -38,7 +38,10 @@ fn is_probe(operation: &[u8]) -> bool {
     operation == Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode()
 }
 
-/// A frame that is neither a command of the database nor an operation of its [`Guards`].
+/// Why a node that replicates an application's database refuses a frame.
+///
+/// Such a node takes only the database's commands, and the operations that manage its access rules
+/// and its version, which [`Guards`] handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForeignFrame {
@@ -139,9 +142,9 @@ impl Guards {
             return Ok(());
         };
         let own = self.own();
-        // `own` describes the database in this program. Version 1 needs no activation. A later
-        // version must wait until the members have announced their versions, and the group has
-        // activated one.
+        // `own.version()` is the version of the database's code in this program. Beyond version 1,
+        // other members may still run older code. So refuse commands until each member has written
+        // its version to the log, and the group has agreed on (*activated*) one.
         if own.version() > 1 && self.version(command).map_err(|it| it.to_string())?.is_none() {
             return Err(format!(
                 "{NOT_ACTIVE}not all members have announced the database's version"

@@ -37,8 +37,9 @@ impl Outcome {
     pub fn of(frame: &Frame, reply: &Reply) -> Self {
         match (reply, operation_of(&frame.payload)) {
             (Reply::Known(answer), _) => Self::of_answer(&frame.payload, answer),
-            // The store may have refused an empty payload, or one that starts with `VERSION`, the
-            // first byte of all its operations.
+            // The group no longer has the reply. If the payload was for the store, only that reply
+            // could tell whether it was refused. Store operations start with the byte `VERSION`,
+            // and the store also answers an empty payload.
             (Reply::Forgotten, [] | [VERSION, ..]) => Self::Unknown,
             // The payload is not a store operation. It can only belong to a state machine that
             // wraps the store, so the store cannot have refused it.

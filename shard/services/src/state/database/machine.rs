@@ -194,7 +194,8 @@ impl<D: Database> Application for Machine<D> {
 }
 
 impl<D: Database> OwnDisk for Machine<D> {
-    /// Opens the application's database in `directory`, and returns the node's records from it.
+    /// Opens the application's database in `directory`, and returns its *records*: the bookkeeping
+    /// that the node stores in it, such as the log position and client sessions.
     fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, DatabaseError> {
         // Close the database first if it is open: a node reopens its files after it has repaired
         // them.
@@ -209,7 +210,8 @@ impl<D: Database> OwnDisk for Machine<D> {
         self.checksum = Checksum::verify(&mut records)?;
         let pairs = records.iter().map(|(key, value)| (key, value));
         self.guards.restore(pairs).map_err(DatabaseError::MachineRecords)?;
-        // Change nothing: the call only creates the reader that serves queries.
+        // `without_reader` runs a closure, and then opens the reader that serves queries. Only the
+        // second step is needed here.
         self.without_reader(|_| Ok(()))?;
         // A database without records is new, so queries see it at the start of the log.
         if records.is_empty() {
@@ -225,8 +227,11 @@ impl<D: Database> OwnDisk for Machine<D> {
         self.open(directory)
     }
 
-    /// Commits the commands applied since the last commit, atomically with the node's `records`.
-    /// Fails if one of those commands has failed.
+    /// Commits the commands applied since the last commit, in one transaction with `records`. Fails
+    /// if one of those commands has failed.
+    ///
+    /// Records are the node's bookkeeping, such as the log position and client sessions. This adds
+    /// those of `self.guards`, which has the access rules and idempotency keys.
     fn commit(&mut self, records: &[Pair]) -> Result<(), DatabaseError> {
         if let Some((index, source)) = self.failure.clone() {
             return Err(DatabaseError::NotApplied { index, source });

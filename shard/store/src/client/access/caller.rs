@@ -72,13 +72,14 @@ const fn is_doubtful(outcome: &Result<Decision, Failure>) -> bool {
     matches!(outcome, Err(Failure::Denied(_)) | Ok(Decision::Reject(Rejection::IdReused)))
 }
 
-/// A node's backend, as one authenticated principal may use it.
+/// Wraps a node's backend to enforce the access rules (the *policy*) for one authenticated client
+/// (the *principal*).
 ///
 /// - Proposals carry the principal's name once a policy exists, and the state machine checks them.
 ///   Where members may be Byzantine, clients add and sign the name themselves.
 /// - In a group without rules, the node checks proposals against its default rules.
-/// - [`decision`](Backend::decision) withholds replies, since it does not know who owns them.
-///   Proposing the frame again returns the reply to its owner.
+/// - [`decision`](Backend::decision) omits the reply, because it gets only a frame's id, which may
+///   be that of another principal's write. The writer gets the reply by proposing the frame again.
 /// - Subscriptions deliver only the frames that the principal may watch.
 ///
 /// All other methods are forwarded **without a check**. The server that owns the connection must
@@ -93,8 +94,8 @@ pub struct Caller {
     /// The node's default rules. `None` if there are none, or if they give the principal all
     /// rights.
     restriction: Option<DefaultRules>,
-    /// Whether other nodes believe this node about the name of a principal. They do unless members
-    /// may be Byzantine. Computed on first use.
+    /// Whether other nodes accept the principal's name that this node adds to a write, without a
+    /// signature. They do unless members may be Byzantine. Computed on first use.
     is_believed: OnceLock<bool>,
 }
 
@@ -146,8 +147,9 @@ impl Caller {
             if !is_doubtful(&outcome) {
                 return Ok(outcome?);
             }
-            // The outcome may stem from a recent change of the policy, so check it again. This rare
-            // step is boxed, so that this future stays small.
+            // The frame was denied, or rejected for a reused id. A recent change of the access
+            // policy can cause either wrongly, so check again. This rare step is boxed, so that
+            // this future stays small.
             Box::pin(self.reconsider(frame, outcome, started, within)).await
         }
     }
@@ -181,9 +183,10 @@ impl Caller {
     /// A lockout follows a switch between a driver that trusts its members and one that does not.
     /// The old rules then deny every write, and no grant can help.
     fn explain(&self, frames: &[Frame], failure: Failure) -> Failure {
-        // A policy with signing keys needs signed writes, which clients send only where members may
-        // be Byzantine. A policy without keys needs this node to name the author, which works only
-        // where the node is believed. So the policy fits only if exactly one of the two holds.
+        // `is_believed` means that the driver trusts its members. Clients then sign nothing, and
+        // the node adds the author's name to each write. Otherwise clients must sign their names.
+        // So there are two mismatches: a policy with signing keys under a trusting driver, and a
+        // policy without keys under any other.
         let is_locked_out = |frame: &Frame| {
             let policy = self.shards.policy(&frame.shard);
             frame.role() == FrameRole::Mutation
@@ -252,9 +255,9 @@ impl Caller {
     /// The default rules come from the node's settings, so the state machine cannot check them.
     fn check_default_rules(&self, shard: &ShardKey) -> Result<(), Denial> {
         let Some(rules) = &self.restriction else { return Ok(()) };
-        // A key can name a group explicitly, instead of the one that has the namespace. The state
-        // machine of the named group checks the frame, so skip the default rules only if that
-        // group's policy has rules too.
+        // Each group has a copy of the policy. `shard` can direct the frame to a group other than
+        // the one that has the namespace, and that group's copy may have no rules yet. Nothing
+        // would check the write then. So skip the default rules only if both copies have rules.
         let addressed = shard.address().map(|group| self.shards.policies.of(group));
         if self.shards.policy(shard).is_enforced() && addressed.is_none_or(|it| it.is_enforced()) {
             return Ok(());
@@ -377,8 +380,10 @@ impl Backend for Caller {
             return propose_separately(self, frames, within);
         };
         let (started, mut frames) = (self.now(), Vec::from_iter(frames.into_iter().map(Some)));
-        // Pass final results on at once. Denials and reused ids may stem from a recent change of
-        // the policy, so check those again concurrently, with the original frames.
+        // Pass most results on at once, but check two *doubtful* kinds again. A denial may come
+        // from a node that has not yet applied a new grant. `IdReused` may be wrong if the first
+        // access policy appeared between two tries: only the second has the sender's name in its
+        // payload.
         let triage = move |results: Vec<(usize, Result<Decision, ProposeError>)>| {
             let (mut done, doubtful) = (Vec::with_capacity(results.len()), FuturesUnordered::new());
             for (index, result) in results {

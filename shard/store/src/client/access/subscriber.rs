@@ -55,9 +55,9 @@ impl Handler for Subscriber {
         replies: Option<&[Bytes]>,
         cursor: &Cursor,
     ) -> Result<(), HandlerError> {
-        // Fast path: without a policy nothing is hidden, so pass the batch on unless a payload
-        // needs unwrapping. A signature or an idempotency key wraps a payload even without a
-        // policy.
+        // Fast path: without an access policy, no frame is hidden. But a payload may still carry a
+        // signature or an idempotency key, which the slow path strips. If none does, pass the batch
+        // on unchanged.
         let is_plain =
             |it: &Accepted| operation_of(&it.frame.payload).len() == it.frame.payload.len();
         if batch.is_empty() || !self.shards.has_policy() && batch.iter().all(is_plain) {

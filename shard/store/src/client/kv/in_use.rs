@@ -115,8 +115,11 @@ async fn examine(
     Ok(())
 }
 
-/// Finds the extensions with data in about one page of the namespaces that the request selects.
-/// Also returns the last examined namespace, if more may follow.
+/// Finds out which extensions (services such as events or the etcd API) have stored data.
+///
+/// It examines the namespaces that follow `after`, in the organisation `only_org` or in all. It
+/// stops after roughly `PAGE_KEYS_MAX` namespaces, and then also returns the last one. Pass that as
+/// `after` to continue.
 ///
 /// Only the first listing waits for a read barrier. All later reads are local, and at least as
 /// fresh.
@@ -131,7 +134,8 @@ pub(super) async fn collect(
     // neither, the list is empty, and the end of the loop fetches the first organisations.
     let mut orgs = Vec::from_iter(only_org.clone().or_else(|| Some(after.as_ref()?.org().into())));
     let (mut uses, mut examined, mut last_org) = (Uses::new(), 0, None);
-    // `after` applies only to the first organisation, whose listing takes it.
+    // Only the first organisation is listed from the middle. `after.take()` below leaves `None`, so
+    // that the others are listed from their start.
     let mut after = after.as_ref().map(|shard| shard.namespace().to_owned());
     loop {
         for org in orgs {
