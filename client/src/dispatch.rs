@@ -66,7 +66,7 @@ pub(crate) struct Dispatcher {
     operator: Operator,
 }
 
-/// The reason why a lane ended.
+/// Why the node has stopped serving a *lane*, which is a long-lived stream from a client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LaneEnd {
     #[error(transparent)]
@@ -249,12 +249,14 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Adds a `Request::Propose` to `list` if it can start without waiting. Otherwise returns the
-    /// call, which the caller must admit separately.
+    /// Adds a `Request::Propose` to `list`, which collects proposals so that they reach the backend
+    /// in one call. Returns any other call, and a proposal that would have to wait. The caller must
+    /// then start that call separately.
     fn enlist(&self, call: Call, list: &mut ProposalList) -> Option<Call> {
         match (call.request, &self.client) {
-            // Lists are only for the built-in store, which has no database `queries`. The node must
-            // take writes now (`admits(true)`), and both memory budgets must cover the call.
+            // Only the built-in store uses lists; a node with a database has `queries`. The node
+            // must take writes now (`admits(true)`). The call must also fit into the memory budget
+            // of all clients, and into that of this client.
             (Request::Propose(frame), Some(client))
                 if self.queries.is_none()
                     && self.life.stage().admits(true)

@@ -35,7 +35,7 @@ pub(crate) struct ProposalList {
     pub(crate) calls: ListedCalls,
 }
 
-/// The calls behind the frames of a list, and the budget shares that they hold.
+/// The client calls whose proposals are batched in one list, and the memory reserved for them.
 #[derive(Debug, Default)]
 pub(crate) struct ListedCalls {
     /// The call number and the size in bytes of each call, indexed like the frames.
@@ -55,14 +55,16 @@ impl ProposalList {
         self.frames.is_empty() || self.within == within && self.calls.bytes < BYTES_MAX
     }
 
-    /// Reserves capacity for one more call of this size. Returns `false` if the call must wait.
+    /// Reserves memory for one more call of `bytes` bytes. Returns `false` if a budget is
+    /// exhausted, so that the call must wait.
     ///
     /// `common` is the budget of all clients, and `own` that of the principal's account.
     pub(crate) fn try_cover(&mut self, bytes: usize, common: &Budget, own: &Budget) -> bool {
         let (calls, bytes) = (self.calls.unanswered + 1, self.calls.bytes + bytes);
         let capacity = &mut self.calls.capacity;
-        // Round up to a power of two, so that most calls need not touch the budgets, for which the
-        // lanes contend.
+        // All client streams contend for the budgets. Round the reservation up to a power of two,
+        // so that most later calls fit into it and need not touch them. `weight` is the size plus
+        // overhead.
         let step = |amount: usize| if calls == 1 { amount } else { amount.next_power_of_two() };
         own.try_cover(&mut capacity.1, step(weight(calls, bytes)))
             && common.try_cover(&mut capacity.0, step(bytes))

@@ -161,8 +161,9 @@ impl Service {
         self
     }
 
-    /// Reads requests until the node's stage admits one, and returns that one. Returns `None` if
-    /// the client ends the lane first.
+    /// Reads the requests on a new lane (client stream) until the node is ready to serve one, and
+    /// returns that one. The node is not ready while it starts, for example. Returns `None` if the
+    /// client ends the lane first.
     ///
     /// Until then, this answers or refuses each request itself, or holds it until the node serves.
     async fn first_call(
@@ -218,8 +219,8 @@ impl Service {
                     let error = ReadError::Unreachable { problem: format!("{node} is {health}") };
                     protocol::answer(call.number, &Err::<(), _>(error))
                 }
-                // A client does not move a backup to another node because of the status, so wait
-                // until this node serves, or refuse.
+                // Unlike other calls, a client does not retry a backup on another node when the
+                // status says that this one does not serve. So wait until it serves, or refuse.
                 Request::BackupWithOrigin { within, .. } => {
                     let Err(reason) = self.admit(within.min(TIMEOUT_MAX)).await else {
                         return Ok(Some(call));
@@ -395,9 +396,10 @@ impl Service {
         };
         // An authorizer enforces the access rules. Those of the built-in store are in `shards`.
         let authorizer = self.shards.as_ref().map(authorize);
-        // A custom state machine has at most the node's default rules, in `guard`. Their
-        // administrators get no authorizer: it would add the client's name to each payload, and
-        // their payloads must reach the state machine unchanged.
+        // A custom state machine has no stored rules, only the node's default rules, which are in
+        // `guard`. A client whom those rules name as an administrator gets no authorizer. An
+        // authorizer adds the client's name to each payload, and an administrator's payloads must
+        // reach the state machine unchanged.
         let is_restricted = |guard: &&Shards| {
             guard.default_rules().is_some_and(|rules| !rules.is_administrator(client.as_str()))
         };
@@ -410,8 +412,8 @@ impl Service {
         let operator = Operator::of(&lane, &self.operators, &self.backend);
         let (mut sender, mut receiver) = lane.split();
         let served = match self.first_call(&mut sender, &mut receiver).await {
-            // In a `Watch`, the call number and the timeout are feature flags. A client that does
-            // not set both is too old.
+            // `Watch` asks for status notices. It reuses the fields for the call number and the
+            // timeout as feature flags. A client that does not set both is too old.
             Ok(Some(Call {
                 number: protocol::WITH_ADDED_GROUPS,
                 request: Request::Watch,

@@ -204,13 +204,17 @@ impl Backend for AuthorizedBackend {
         }
     }
 
-    /// Proposes the frames as one list if the principal need not wait. The stream yields each
-    /// frame's index and result.
+    /// Proposes `frames`, each with its own decision. The stream yields each frame's index and
+    /// result.
+    ///
+    /// This passes all frames to the backend in one call. If the principal (the client's identity)
+    /// is being throttled, it proposes them one by one instead.
     fn propose_each(&self, frames: Vec<Frame>, within: Duration) -> Proposals<'_> {
         let account = &self.rights.account;
         // The principal must wait if the node has to refresh its list of revoked keys (the lease),
         // or if the principal has used more than its share of time (a debt).
         let may_start = !account.lease.needs_renewal() && !account.pace.has_debt();
+        // The memory to reserve: the payloads, plus a fixed overhead for each frame.
         let mut bytes = weight(&frames);
         // If the account cannot admit the whole list at once, admit each frame separately, because
         // only some of them may have to wait.

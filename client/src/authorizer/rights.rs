@@ -121,13 +121,15 @@ impl Rights {
         }
     }
 
-    /// Checks a need against the rules that this node has applied.
+    /// Checks that the principal has the right in `need`, by the access rules (the *policy*) that
+    /// this node has applied so far. Without stored rules, the node's default rules decide.
     pub(super) fn check(&self, need: Need<'_>) -> Result<(), Denial> {
         if !self.shards.has_policy() {
             return self.check_default_rules(need);
         }
-        // Note that the principal is active, for sharing the node's time among principals. A check
-        // on the namespace `STATUS` is only monitoring, and does not count.
+        // Record that the principal is using the node, because the node shares its time among the
+        // principals that do. A check on the namespace `STATUS` is only monitoring, and does not
+        // count.
         if need.shard().is_some_and(|shard| *shard != *STATUS) {
             self.account.pace.note_read(&self.principal);
         }
@@ -158,14 +160,16 @@ impl Rights {
     /// This usually takes a read barrier. If no rules are stored and the default rules permit the
     /// request, it returns at once.
     ///
-    /// A denial takes precedence over every other error, which could reveal something.
+    /// If the principal lacks the right, this returns the denial even if the barrier has failed
+    /// too. The barrier's error could reveal something to a principal without access.
     pub(super) async fn confirm(
         &self,
         need: Need<'_>,
         within: Duration,
     ) -> Result<(), KvReadError> {
-        // Check `expects_policy` first. The node applies an expected rule before it stops expecting
-        // it, so the reverse order could miss the rule in both checks.
+        // After a restart, the log may have rules that are not applied yet; `expects_policy` says
+        // so. Read it before `is_enforced`. In the reverse order, the node could apply the rules
+        // and clear the flag between the two reads, and both would say that no rules exist.
         if !self.shards.expects_policy()
             && !self.is_enforced(need)
             && self.check_default_rules(need).is_ok()

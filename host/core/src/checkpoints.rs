@@ -182,8 +182,9 @@ impl Checkpoints {
         let running = self.schedule.running().filter(|_| self.schedule.stores())?;
         let (Running { index, mark, state: history }, StateCheckpoint { words, machine, host }) =
             (running.clone(), taken);
-        // `words` is the replicated metadata. `own` is local: the index ranges by which this node
-        // decides how much log to retain.
+        // `words` is the metadata that all nodes share. `own` is that of this node alone. It
+        // includes the sizes of the parts of the log (`pieces`), so that the node still knows how
+        // much to trim after a restart.
         let own = state.local_metadata(self.schedule.pieces());
         Some(CheckpointJob {
             index,

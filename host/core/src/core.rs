@@ -101,17 +101,18 @@ pub struct HostCore<C: Responders> {
     decoder: BatchDecoder,
     /// The state machine and the sessions.
     state: GroupState,
-    /// Passes the state machine to the shell, for work that may block.
+    /// Lends the state machine to another thread, for work that may block.
     jobs: Jobs,
-    /// Decides whether the replica may serve.
+    /// Tracks panics and differences from the peers' states, and decides whether the replica may
+    /// serve.
     integrity: Integrity,
     /// Whether the shell has yet to check a restored snapshot against the types of this build.
     is_newly_restored: bool,
     /// The pending update of the file in which a single node records the values that its commands
     /// computed. `Some(None)` deletes the file; see [`take_results`](Self::take_results).
     results: Option<Option<Box<Results>>>,
-    /// The index at which this build adopts the values that the previous build computed. It is set
-    /// until a checkpoint stores those values.
+    /// After a code change, a single node replaces the values from its replay with those that the
+    /// previous build saved. This is the index of those values, until a checkpoint stores them.
     ///
     /// Until then, the group refuses backups and new members. They would replay the log with the
     /// new code, and could compute different values.

@@ -20,7 +20,8 @@ use crate::peers::peer_set::MemberList;
 use crate::peers::sent::Sent;
 use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 
-/// Actions that a host core requests from its shell.
+/// The I/O that a replica asks for. The replica (the *core*) does no I/O itself. The *shell* calls
+/// it once per *turn* of the event loop, and then performs these actions.
 ///
 /// The shell must execute and clear all of them before the next turn, preserving the order within
 /// each list.
@@ -64,8 +65,9 @@ pub struct Effects<C: Responders> {
     /// Whether to check if the operator has approved skipping a command that panics. Report the
     /// result with `HostCore::set_approval`.
     pub reads_approval: bool,
-    /// Whether the shell must call `HostCore::rewind`, which rebuilds the state from disk. The
-    /// shell must then also drop the pairs that it holds from a rejected checkpoint.
+    /// Whether the shell must call `HostCore::rewind`, which rebuilds the state from disk after a
+    /// command has panicked. If the shell has saved the key-value pairs of a rejected checkpoint
+    /// for the next one, it must drop them too.
     pub rewinds: bool,
 }
 

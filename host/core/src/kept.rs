@@ -43,8 +43,12 @@ pub(crate) struct Marker {
     pub(crate) released: Option<Position>,
 }
 
-/// Tracks the pages of kept frames, and which of them the next checkpoint must write or remove.
-/// Only the newest page is *open* for more frames; the others are *full*.
+/// The accepted frames (writes) that a group keeps in its checkpoint, so that subscribers can read
+/// them after the log is trimmed.
+///
+/// The frames are stored in pages. Only the newest page is *open* for more frames; the others are
+/// *full*. A page is identified by the *place* of its last frame: the batch index, and the frame's
+/// number in that batch.
 #[derive(Debug, Default)]
 pub(crate) struct KeptFrames {
     /// Where the kept frames begin.

@@ -106,17 +106,21 @@ pub(crate) struct GroupState {
     spare: Vec<BatchFrame>,
     /// If the machine has a database: the trimmed batches whose omissions are still recorded there.
     stale_omissions: Option<Vec<Index>>,
-    /// While a job on another thread has the state machine and the sessions: their number.
+    /// The number of sessions, while `sessions` and `machine` are lent to a job on another thread.
     lent_sessions: Option<usize>,
-    /// The last index at which a batch has shown that its proposer has this history.
+    /// The last index at which this node's history hash is confirmed. Each batch carries a hash
+    /// from its proposer, and this advances when that hash equals the local one.
     witnessed: Index,
     /// The calls of application code that the group leaves out, because they have panicked.
     pub(crate) skipped_steps: Vec<Skip>,
-    /// The index from which a recovery departs from the history hashes that the log records.
+    /// Set if a recovery has changed the outcomes from this index on. The history hashes in the log
+    /// then no longer match, and that is not an error.
     pub(crate) forked_at: Option<Index>,
-    /// Where a replay first differed from the recorded history, and whether that is tolerated.
+    /// The first index at which this node computed another history hash than the recorded one, and
+    /// whether to continue anyway, as a recovery does.
     pub(crate) departure: other_outcomes::Departure,
-    /// Tracks the values that a single node records, so that a new build cannot change them.
+    /// A node without peers saves the values that its commands compute, so that a restart with
+    /// changed code gets the same values. This tracks what it has saved.
     pub(crate) recorder: results::Recorder,
 }
 
@@ -265,12 +269,14 @@ impl GroupState {
         }
     }
 
-    /// Replaces the entire state with the contents of a checkpoint. Returns what the checkpoint
-    /// records about the size of the log.
+    /// Replaces the entire state with the contents of a checkpoint. Returns the index ranges of the
+    /// log with their sizes, which the checkpoint stores so that the node knows how much to trim.
     pub(crate) fn restore(
         &mut self,
         stored: StoredCheckpoint<'_>,
     ) -> Result<Vec<Piece>, RestoreError> {
+        // `words` is the metadata that all nodes share, and `own` is that of this node alone.
+        // `omissions` lists the frames in the log that subscribers do not get.
         let StoredCheckpoint { index, state: history, words, own, machine, host, .. } = stored;
         let own = LocalMetadata::decode(&own)?;
         let (protocol, metadata) = decode_metadata(&words)?;
@@ -305,6 +311,7 @@ impl GroupState {
         self.history = History::new(index, history);
         self.sessions = sessions;
         self.omissions = omissions;
+        // An old checkpoint may not list all frames that are hidden from subscribers. Note that.
         self.doubt_voids();
         // The slot `u32::MAX` stands for the end of the batch.
         let position = self.position_of(index, u32::MAX);
@@ -493,14 +500,18 @@ impl GroupState {
         self.history_id
     }
 
-    /// Continues in a forked timeline, which the state machine has [accepted].
-    /// [`begin_epoch`](Self::begin_epoch) must follow.
+    /// Switches to `timeline`. A restore or a recovery begins a new timeline, because other nodes
+    /// may have continued differently from the same state.
+    ///
+    /// The state machine must have [accepted] the timeline. Call [`begin_epoch`](Self::begin_epoch)
+    /// next.
     ///
     /// [accepted]: StateMachine::check_timeline
     pub(crate) fn begin_timeline(&mut self, timeline: Timeline) {
         (self.timeline, self.history_id) = (timeline, None);
         self.raise_protocol(ProtocolVersion::OLDEST_PROPOSED);
-        // Nodes of two timelines then never agree on a hash, even before their next frames.
+        // Mix the timeline into the history hash, which the nodes compare. Nodes in different
+        // timelines then have different hashes at once, even before the next write.
         let forked = [&self.history.hash()[..], &msgpack::encode(&timeline)].concat();
         self.history = History::new(self.applied(), blake3::hash(&forked).into());
         self.machine.begin_timeline(&timeline);
@@ -541,8 +552,10 @@ impl GroupState {
     /// Returns `None` if the subscriber may have seen frames that this history lacks, for example
     /// frames that a restore has discarded.
     pub(crate) fn place_of(&self, asked: Position) -> Option<Place> {
-        // A cursor is valid in the current epoch, or in the part of an earlier epoch that all nodes
-        // shared. The position up to which the program has last released frames stays valid too.
+        // A driver switch or a restore begins a new epoch, which may reuse indexes for other
+        // frames. So a cursor of an earlier epoch is valid only below `end`, where all nodes had
+        // the same history. The cursor of the last release is valid too: the application has saved
+        // its own data up to there, and must be able to resume from it.
         let is_shared = |(epoch, end): &(u32, Index)| *epoch == asked.epoch && asked.index < *end;
         let is_known = asked.epoch == self.epoch
             || self.ended_epochs().iter().any(is_shared)

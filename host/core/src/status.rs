@@ -137,8 +137,9 @@ impl Status {
     ) -> bool {
         let proposer = engine.proposer();
         let changed = proposer != self.proposer;
-        // `self.engine` caches the engine's full status. Read that again only if the proposer
-        // differs from the last call or from the cache, or after `STATUS_INTERVAL`.
+        // `self.engine` is a cached copy of the engine's full status. Keep the copy if the proposer
+        // is unchanged and the copy is younger than `STATUS_INTERVAL`. `is_stale` then records that
+        // a refresh is still to come.
         let reported = self.engine.proposer;
         self.is_stale = !changed && proposer == reported && now < self.read_at + STATUS_INTERVAL;
         if !self.is_stale {

@@ -230,7 +230,8 @@ impl Subscriptions {
         let first_recent = self.recent.front().map(|batch| batch.index);
         let (group, recent) = (self.group, &self.recent);
         for (id, subscriber) in &mut self.subscribers {
-            // The subscription began later than its cursor. Report that with an empty chunk.
+            // The subscription has started after the cursor that was asked for, because the batches
+            // in between had no accepted frames. Report the new cursor with an empty chunk.
             if subscriber.state == SubscriberState::Advanced {
                 subscriber.state = SubscriberState::Ready;
                 let reached = retained.state.position_at(subscriber.cursor);
@@ -242,7 +243,9 @@ impl Subscriptions {
             {
                 continue;
             }
-            // Reread a partly delivered batch. Its delivered frames are filtered out later.
+            // The cursor is a batch index and a slot, and the slot `u32::MAX` means that the whole
+            // batch is delivered. Otherwise read the batch again; its delivered frames are filtered
+            // out later.
             let from = if subscriber.cursor.1 == u32::MAX {
                 subscriber.cursor.0 + 1
             } else {
@@ -385,8 +388,11 @@ impl Subscriber {
         Some(Chunk { subscription: id, frames, reached })
     }
 
-    /// Returns a chunk with those of the `kept` frames, read from the checkpoint, that are in the
-    /// namespaces subscribed to. Advances the cursor to `reached`.
+    /// Returns the subscriber's next chunk of frames, when the log no longer has them.
+    ///
+    /// `kept` has the frames that were read from the checkpoint instead, up to the index and slot
+    /// `reached`. The chunk has only those in the subscribed namespaces. The cursor advances to
+    /// `reached`.
     fn take_kept(
         &mut self,
         id: SubscriptionId,

@@ -108,9 +108,9 @@ pub(super) fn knows_all(
         let own = set.get(node.number()).map_or(0, |own| own.power);
         view.fault_model.is_quorum(own, set.total_power())
     };
-    // `view.mark` describes the last decided height. The node must be a quorum both before and
-    // after a pending validator change. A higher frontier would be a precommit whose outcome is
-    // unknown.
+    // The node must be a quorum both before and after a pending validator change. It must also have
+    // no precommit above `view.mark.height`, the last decided height, because it does not know
+    // whether that batch was decided.
     if decides_alone(set) && decides_alone(next) && frontier == view.mark.height {
         return Ok(());
     }

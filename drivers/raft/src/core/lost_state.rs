@@ -74,12 +74,15 @@ impl Core {
         }
     }
 
-    /// Asks the leader for the snapshot. Call this at each tick, because the request can be lost.
+    /// Asks the leader for a snapshot, if this follower has lost its state or has no free space for
+    /// more log. Call this at each tick, because the request can be lost.
     pub(super) fn request_snapshot(&mut self) {
-        // Count down the time for which the log may grow because the leader has no snapshot yet.
+        // A waiting follower accepts no new entries, because the snapshot must cover its whole log.
+        // `postpone_snapshot` lifts that rule for some ticks, which are counted down here.
         self.postponed_ticks = self.postponed_ticks.saturating_sub(1);
-        // A follower normally waits for an entry of the current term before it asks. With a full
-        // disk it cannot persist that entry, so it also asks while writes are pending.
+        // A follower normally asks only once its last entry is of the current term, because the
+        // leader may lack an older one. With a full disk it cannot persist such an entry, so it
+        // also asks while writes are pending.
         let asks = self.awaits_snapshot() || self.is_state_lost && !self.is_durable();
         let Some(leader) = self.leader().filter(|_| asks) else { return };
         // In `raft`, a snapshot request is a rejected append that names the index to cover.

@@ -170,7 +170,9 @@ impl View<'_> {
         self.silent_for(node) >= self.healer.silence
     }
 
-    /// Returns the next membership change for `node`, if any, or what keeps it from its role.
+    /// Returns the next membership change that brings `node` closer to the role that it asks for,
+    /// or the obstacle. A node first becomes a learner of all groups. It then gets a vote in the
+    /// first group, and after that in the others.
     ///
     /// `applicant` is the node's latest introduction: the message with its address, the role that
     /// it asks for, and the peers that it reaches. A member is *silent* if no node has reached it
@@ -206,7 +208,8 @@ impl View<'_> {
         if let Some(old) = learners.into_iter().find(|old| self.is_silent(*old)) {
             return Ok(Some(MemberChange::Remove { node: old }));
         }
-        // The first group refuses a second address for a member.
+        // The address to put in the change. It is empty if the first group already lists the node,
+        // because that group refuses a second address for a member.
         let listed = if has(first, node) { String::new() } else { address.into() };
         if !is_member {
             let role = if votes_first(node) { MemberRole::Voter } else { MemberRole::Learner };
@@ -239,6 +242,8 @@ impl View<'_> {
             _ if votes_first(node) => Some(MemberChange::Promote { node }),
             // A spare gets a vote only in place of a lost voter.
             (_, RequestedRole::Spare(after), _) => lost(after).map(replace),
+            // The node is configured to replace a lost voter, and cannot reach one. It waits until
+            // a voter has been silent for long enough.
             (.., Some((after, &missed))) => {
                 Some(lost(after).map(replace).ok_or(Obstacle::VoterMissed { missed, after })?)
             }

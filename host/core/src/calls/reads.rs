@@ -37,7 +37,10 @@ const SUSPENSION_MIN: Duration = Duration::from_millis(100);
 /// Maximum number of outstanding requests. Answers to older ones are ignored.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// The reads of one group that wait at a barrier, and how fresh its state is known to be.
+/// The reads of one group that wait until its local state is fresh enough.
+///
+/// The group sends the consensus engine a *request* for a read index, and serves the reads once it
+/// has applied that index. One request covers all reads that arrived before it was sent.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     /// Reads not yet covered by a request.
@@ -50,7 +53,8 @@ pub(crate) struct Reads {
     retry_at: Option<Now>,
     /// The id of the latest read index request.
     last_id: u64,
-    /// When the newest served request was issued.
+    /// The state has all writes that were decided before this time. It is the send time of the
+    /// newest request whose read index has been applied.
     fresh_at: Option<Now>,
     /// The total time for which the computer has been suspended.
     suspended: Duration,

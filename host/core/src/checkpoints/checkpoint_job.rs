@@ -30,14 +30,17 @@ pub struct CheckpointJob {
     pub host: CheckpointPairs,
     /// The exported content of the database, if this checkpoint includes it.
     pub export: Option<Export>,
-    /// Reports whether `machine` is fit to store. Check it after reading the pairs. If it has
-    /// failed, keep the pairs for the next checkpoint, and call `HostCore::checkpoint_rejected`.
+    /// Says whether the application can read the pairs in `machine` back. It is set only once all
+    /// pairs have been iterated. If it has an error, do not store the checkpoint: keep the pairs
+    /// for the next one, and call `HostCore::checkpoint_rejected`.
     pub review: Option<Review>,
 }
 
 impl CheckpointJob {
-    /// Converts the job into a write for a checkpoint store. `log_watermark` is the number of a
-    /// log block that is known to be durable.
+    /// Converts the job into a write for a checkpoint store.
+    ///
+    /// `log_watermark` is the number of a log block that is known to be durable. The checkpoint
+    /// stores it, so that a later start can detect a log that has been truncated before that block.
     ///
     /// This reads all pairs, so do not call it on the thread that applies batches.
     pub fn into_write(self, log_watermark: u64) -> CheckpointWrite {

@@ -262,9 +262,9 @@ impl Compaction {
     /// Adapts the schedule to a group that keeps its frames (writes) in checkpoints, for
     /// subscribers.
     ///
-    /// The frames stay in memory until the next checkpoint, whose cost does not depend on the
-    /// frames stored earlier. So checkpoints are never deferred, and their distance does not grow
-    /// with the state.
+    /// Other groups take checkpoints more rarely as their state grows, to save disk writes. This
+    /// group must not, because its new frames stay in memory until the next checkpoint. It would
+    /// also save nothing, because a checkpoint does not rewrite the full pages of earlier frames.
     pub(crate) fn keep_frames(&mut self) {
         self.throttled_after = self.policy.log_bytes.max(UNSTORED_BYTES_MIN);
         // Treat a state of any size as small enough that each checkpoint is worth its cost.
@@ -275,8 +275,12 @@ impl Compaction {
 
     /// Returns when the next batch may be applied, or `None` if the group is not throttled.
     ///
-    /// A group is throttled while a checkpoint is running, once it has applied more than
-    /// `throttled_after` bytes since that began. Each further byte adds to the delay.
+    /// A group that keeps frames for subscribers has them in memory until a checkpoint stores them.
+    /// Throttling slows the growth of that memory when writes arrive faster than the disk stores
+    /// them.
+    ///
+    /// `weight_since` is the bytes of log applied since the running checkpoint began. The first
+    /// `throttled_after` bytes cause no delay, and the rest is limited to `THROTTLED_BYTES_PER_MS`.
     #[inline]
     pub(crate) fn throttled_until(&self, now: Now) -> Option<Now> {
         let excess = self.weight_since.checked_sub(self.throttled_after)?;

@@ -21,8 +21,11 @@ pub(super) struct Worth {
 }
 
 impl Worth {
-    /// Starts as if a state of `state_bytes` had just been stored. Up to a state size of
-    /// `small_bytes`, every timed checkpoint is worth its cost.
+    /// Creates the tracker that decides whether to defer a periodic checkpoint, which is costly for
+    /// a large state with few changes.
+    ///
+    /// A state of at most `small_bytes` is never deferred. `state_bytes` is the current size of the
+    /// state, which also counts as its size at the last checkpoint.
     pub(super) const fn new(small_bytes: u64, state_bytes: u64) -> Self {
         Self {
             small_bytes,

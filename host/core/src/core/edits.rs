@@ -48,23 +48,27 @@ impl<C: Responders> HostCore<C> {
         self.application()
     }
 
-    /// Sets which commands in the log this build may replay, and which results of the previous
-    /// build it adopts.
+    /// Sets the plan for the replay at startup, so that changed code cannot alter what acknowledged
+    /// commands have done.
+    ///
+    /// `past` says which commands may run again. It also has the *results*: the values that the
+    /// previous build computed and saved. This build adopts them in place of its own.
     ///
     /// Call this before the first turn. The shell must then [take the results](Self::take_results)
     /// after each turn.
     pub fn set_past(&mut self, past: Past) {
-        // A single node takes no checkpoint during the replay. It could store values that the
-        // previous build's results will replace, or that the replay will refuse.
+        // A single node takes no checkpoint during the replay. Until the replay ends, the state may
+        // have values from the new code that the saved results have yet to replace.
         self.checkpoints.held_until = if self.is_alone() { past.end } else { 0 };
-        // Adopted values exist only in memory, so request a checkpoint at their index, `taken_at`.
-        // Offline work stores no checkpoint before it hands the state over, so it leaves that
-        // unset.
+        // The log alone cannot reproduce the adopted values, so request a checkpoint at their
+        // index, `taken_at`. Skip that if this core stores no checkpoints, as in an offline
+        // command.
         let taken = past.taken.as_ref().filter(|it| !it.values.is_empty());
         self.taken_at = taken.filter(|_| self.checkpoints.schedule.stores()).map(|it| it.index);
         self.checkpoints.schedule.request(self.taken_at.unwrap_or(0));
         let checkpoint = self.is_alone().then(|| self.checkpoints.on_disk());
-        // `Index::MAX` stands for a results file that an earlier run may have left.
+        // An earlier run may have left a results file. `Index::MAX` matches no batch, so that file
+        // is rewritten or deleted after the replay.
         self.state.recorder = Recorder { past: Some(past), checkpoint, recorded: Some(Index::MAX) };
     }
 
@@ -81,19 +85,29 @@ impl<C: Responders> HostCore<C> {
         self.status.is_alone()
     }
 
-    /// Runs in each turn, before a checkpoint can begin.
+    /// Does the bookkeeping that makes a later code change safe. Call this in each turn of the
+    /// event loop, before a checkpoint can begin.
     pub(super) fn follow_application(&mut self) {
         let Some(application) = self.state.application() else { return };
         let is_stored = !self.log.is_volatile();
+        // If a restart would run commands again, a single node takes a checkpoint soon after it
+        // falls idle ("eager"). A new build then has no old commands to replay.
         self.checkpoints.schedule.is_eager =
             is_stored && self.status.is_alone() && application.would_replay();
         self.follow_results();
+        // The replica has stopped serving, perhaps because it differs from its peers. Note which
+        // commands ran since the members last agreed, so that the error can name them.
         if !self.condition().is_serving() {
             self.state.suspect(self.integrity.last_confirmed(), self.state.applied());
         }
     }
 
-    /// Notices the end of the startup replay, and queues updates for `take_results`.
+    /// Queues the next update of the results file for `take_results`, and notices when the replay
+    /// at startup has ended.
+    ///
+    /// In that file, a node without peers saves the values that its commands have computed since
+    /// the last checkpoint. After a code change, the new build adopts those values. `past` is the
+    /// plan of the replay, and `past.end` is its last index.
     fn follow_results(&mut self) {
         let (applied, is_alone) = (self.state.applied(), self.is_alone());
         let Recorder { past: Some(past), checkpoint, recorded } = &mut self.state.recorder else {

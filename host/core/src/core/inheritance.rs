@@ -39,10 +39,12 @@ impl<C: Responders> HostCore<C> {
         self.leave(true, Some(timeline))
     }
 
-    /// Stops the replica, and returns its state for the next driver.
+    /// Stops the replica, and returns its state, from which a driver switch or a recovery
+    /// continues.
     ///
-    /// Fails if other nodes may have decided more, unless `anyway` is set. With `fork`, the state
-    /// continues in that new timeline.
+    /// Fails if other nodes may have decided batches that this one lacks, unless `anyway` is set.
+    /// With `fork`, the state begins that new timeline, which marks it as a separate history from
+    /// that of the other nodes.
     fn leave(mut self, anyway: bool, fork: Option<Timeline>) -> Result<HandOver, HandOverError> {
         if let Some(cause) = self.faulted() {
             return Err(HandOverError::Faulted { cause: cause.to_owned() });

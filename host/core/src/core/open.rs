@@ -55,10 +55,11 @@ impl<C: Responders> HostCore<C> {
         let Start { members, incarnation, seed, machine, checkpoint, log } = start;
         let CoreConfig { group, node, .. } = config;
         let mut state = GroupState::new(group, FIRST_EPOCH, machine, config.sessions);
-        // Restore the state. `known` is what the engine learns about the checkpoint, and `pieces`
-        // are the index ranges by which the log is trimmed. A checkpoint without replicated
-        // metadata (`words`) is a placeholder for a lost state, which a peer's snapshot must
-        // replace.
+        // Restore the state. `known` describes the checkpoint to the consensus engine. `pieces` are
+        // index ranges of the log with their sizes, by which the node decides how much to trim.
+        //
+        // A checkpoint with empty metadata (`words`) is only a placeholder: the node has lost its
+        // state, and needs a snapshot from a peer.
         let (mut known, mut pieces) = (None, Vec::new());
         let is_state_lost = checkpoint.as_ref().is_some_and(|it| it.words.is_empty());
         if let Some(stored) = checkpoint.filter(|it| it.index > 0 || !is_state_lost) {
@@ -79,8 +80,9 @@ impl<C: Responders> HostCore<C> {
             pieces.push(Piece::unknown(log_first, state.log_time()));
         }
         let mark = known.as_ref().map_or_else(Bytes::new, |known| known.mark.clone());
-        // An application's checkpoints are never deferred: the members compare its values at
-        // checkpoints, and a new build would have to replay the log after the last one.
+        // A large state may defer periodic checkpoints to save disk writes, but not if it has
+        // replicated types or a database. The members compare those values only at checkpoints. And
+        // the older the checkpoint, the more commands a new build must run again.
         let has_application = state.application().is_some() || state.has_database();
         let small_bytes = config.checkpoint_deferred_above.filter(|_| !has_application);
         let mut schedule =
@@ -91,8 +93,9 @@ impl<C: Responders> HostCore<C> {
             schedule.keep_frames();
         }
 
-        // A new group can start at the newest protocol version. It is not new if it has applied a
-        // batch, or has logged one of a version that keeps no frames for subscribers.
+        // A new group that keeps frames for subscribers starts at the newest protocol version,
+        // because older versions cannot keep them. The group is not new if it has applied a batch,
+        // or if its log has a batch of such an older version.
         let is_older = |entry: &Entry| match &entry.body {
             Body::Frames(bytes) => batch_protocol(bytes).is_none_or(legacy::lacks_kept_frames),
             _ => false,

@@ -90,8 +90,8 @@ impl<C: Responders> HostCore<C> {
             }
             match input {
                 Input::SnapshotStaged { index, .. } => self.log.staged(index),
-                // The receiver may lack disk space. If the state has shrunk, a new checkpoint may
-                // fit.
+                // The snapshot has not arrived, perhaps because the receiver lacks disk space. If
+                // the state has shrunk since, take a new checkpoint, which may fit.
                 Input::SnapshotSent { arrived: false, .. } => {
                     self.checkpoints.schedule.renew_if_shrunk(self.state.applied());
                 }
@@ -99,15 +99,16 @@ impl<C: Responders> HostCore<C> {
                 Input::Peer { node, alive: false } => {
                     self.batcher.upgrade.peer_down(node);
                     if self.status.proposer() == Some(node) {
-                        // Reset the timeouts for resending forwarded writes. They may have grown to
-                        // allow for slow disks, but the proposer is now down.
+                        // The proposer is down. Reset the timeouts for resending the writes that
+                        // were forwarded to it, which may have grown while it was slow.
                         self.pool.patience = Default::default();
                     }
                 }
                 _ => {}
             }
-            // If other groups share the network links (`rivals`), tell the engine at once that
-            // forwarded writes wait for this peer.
+            // If writes were forwarded to the peer that is now down, wake the engine at once,
+            // because an idle one would notice only after a timeout. This applies only while other
+            // groups (`rivals`) compete for the network links.
             if let Input::Peer { node, alive: false } = input
                 && self.pool.share.rivals.groups > 0
             {

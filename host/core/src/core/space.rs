@@ -53,9 +53,11 @@ impl<C: Responders> HostCore<C> {
     /// Requests a snapshot for a group that lacks the disk space to catch up through the log.
     /// Returns whether the group now waits for a snapshot.
     ///
-    /// The flags say whether log writes or the checkpoint are blocked by a full disk. A blocked
-    /// checkpoint counts only if it is an application's, and deletes have since shrunk the state.
-    /// The node cannot replace an application's pending checkpoint with a smaller one.
+    /// The flags say whether a full disk blocks the log writes, or the pending checkpoint.
+    ///
+    /// For a blocked checkpoint, a snapshot helps only if deletes have shrunk the state since it
+    /// began. The node normally replaces it with a smaller checkpoint then. With replicated types
+    /// (`has_application`) it cannot do that, and only then does it ask for a snapshot.
     pub fn skip_to_snapshot(&mut self, is_log_stuck: bool, is_checkpoint_stuck: bool) -> bool {
         let is_outdated = self.has_application && self.checkpoints.schedule.is_running_outdated();
         let waits = (is_log_stuck || is_checkpoint_stuck && is_outdated)

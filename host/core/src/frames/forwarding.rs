@@ -69,12 +69,13 @@ const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
 /// Release 0.1.5 ignores it.
 const WHOLE_CALLS: [u8; 32] = [1; 32];
 
-/// Returns the head of a forwarded batch. The head never reaches the log, because the proposer
-/// encodes the frames again.
+/// Returns the header for a *forward*: a batch of frames that this node sends to the proposer. The
+/// header never reaches the log, because the proposer encodes the frames again. Its hash field is
+/// therefore free to carry the flag `has_whole_calls`.
 ///
 /// `next_index` is the index that the sender applies next. `has_whole_calls` says that no client
-/// call is split between this forward and another, so its small writes may overtake earlier
-/// forwards.
+/// call is split between this forward and another. The proposer may then put its small writes ahead
+/// of earlier forwards, without reordering the frames of a call.
 const fn head(next_index: Index, has_whole_calls: bool) -> BatchHead {
     let history = if has_whole_calls { WHOLE_CALLS } else { [0; 32] };
     BatchHead { log_time: LogTime::ZERO, witness: HistoryHash { index: next_index, history } }

@@ -270,9 +270,11 @@ impl Pool {
         self.copies.oldest_at()
     }
 
-    /// Takes the frames of the next batch. They are in proposal order, except that small writes may
-    /// [overtake](turns) large ones. The batch is empty if no caller waits for any frame, or if all
-    /// frames must [leave the links to other groups](share).
+    /// Takes the next batch from the `idle` frames, which are those not sent yet. They are in
+    /// proposal order, except that small writes may [overtake](turns) large ones.
+    ///
+    /// The batch is empty if no caller waits for any frame. It is also empty if all frames are
+    /// [held back](share) because other groups are filling the network links.
     ///
     /// `lane` says whether this node proposes the batch or forwards it. `is_harmful` receives each
     /// frame and whether another node forwarded it. A harmful frame is dropped along with its
@@ -296,10 +298,12 @@ impl Pool {
         self.take_front(lane, admitted, is_harmful)
     }
 
-    /// Takes small writes for a separate forward, so that they overtake large ones on a slow link.
+    /// Takes small writes from the queue, to forward them to the proposer in a message of their
+    /// own. On a slow link they then overtake the large writes.
     ///
-    /// This applies only if large writes are queued, or the forwarding window `is_full`. The small
-    /// writes could otherwise wait until the proposer has decided the whole backlog.
+    /// This applies only if large writes are queued, or if the limit on forwarded but undecided
+    /// bytes is reached (`is_full`). The small writes could otherwise wait until the proposer has
+    /// decided the whole backlog.
     pub(crate) fn take_passing(&mut self, is_full: bool) -> Vec<Pending> {
         // A call with several frames counts as large too. `slot` numbers the frames of a call.
         let is_large = |it: &Pending| cost(it.frame()) >= SMALL_BYTES || it.waiter.slot > 0;
@@ -315,7 +319,8 @@ impl Pool {
         self.take_front(Lane::Forwards, admitted, |_, _| false)
     }
 
-    /// Takes a batch from the first `admitted` idle frames, up to the size limits.
+    /// Takes a batch from the front of `idle`, the queue of frames not sent yet. It stops after
+    /// `admitted` frames, or at the size limits of a batch.
     ///
     /// It takes whole *runs*, which are frames that must be decided together. It drops a run if no
     /// caller waits for it, or if `is_harmful` holds for one of its frames.
@@ -328,7 +333,8 @@ impl Pool {
         let target_bytes = self.pace.bytes();
         self.is_large_next = false;
         let mut batch = Vec::new();
-        // The first `chosen` idle frames belong to the batch. Frames are large, so they move last.
+        // The first `chosen` idle frames belong to the batch. `Pending` is a large struct, so they
+        // are only counted here, and moved together at the end.
         let (mut chosen, mut bytes, mut runs) = (0, 0, 0);
         while let Some(next) = self.idle.get(chosen).filter(|_| admitted > 0) {
             let length = next.frame().run().min(self.idle.len() - chosen);
@@ -342,8 +348,8 @@ impl Pool {
                 || runs + signed > BATCH_RUNS_MAX
                 || (frames > 0 && bytes + cost > BATCH_BYTES_MAX)
             {
-                // If the batch ends at most half full, the next run is too large to share it, and
-                // must not be overtaken again.
+                // If the batch ends at most half full, the next run is a large one. Put it first in
+                // the next batch: if small writes kept overtaking it, it could starve.
                 self.is_large_next = bytes <= target_bytes / 2;
                 break;
             }

@@ -18,7 +18,8 @@ use quorate_replicator::NodeId;
 /// How often a held leader tries to transfer the leadership to a member that can propose.
 const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why a node is held.
+/// Why a node is *held*: it refuses writes and proposes nothing, because a member with an older
+/// build might be unable to read its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// A member's build is too old. The fields are the member, the newest version that it supports,
@@ -58,7 +59,8 @@ pub(super) struct Group {
     pub(super) may_members_lie: bool,
 }
 
-/// Tracks the protocol versions that the peers support, and whether they hold this node.
+/// Tracks the protocol versions that the peers support. If a peer is too old to read this node's
+/// batches, this node is *held*: it refuses writes and proposes nothing.
 #[derive(Debug)]
 pub(crate) struct Hold {
     /// This node's minimum protocol version: it proposes no batch in an older one.
@@ -115,8 +117,10 @@ impl Hold {
         supported.is_some_and(|it| it < self.oldest.number())
     }
 
-    /// Returns a cause for each member that holds this node. Call it only while the group's version
-    /// is below this node's minimum, `self.oldest`.
+    /// Returns a cause for each member that keeps this node from proposing, because it might be
+    /// unable to read this node's batches: its build is too old, or it has announced no version.
+    ///
+    /// Call this only while the group's version is below this node's minimum, `self.oldest`.
     pub(super) fn causes(
         &self,
         members: BTreeSet<NodeId>,
@@ -136,8 +140,11 @@ impl Hold {
         })
     }
 
-    /// Returns the members to which a held leader should now offer the leadership: those whose
-    /// build is too old or has announced no version, because they still propose in the old format.
+    /// Returns the members to which this node should now offer the leadership.
+    ///
+    /// A leader is *held*, and proposes nothing, while older members could not read its batches. So
+    /// that writes can continue, it hands over to one of those members, whose batches all can read.
+    /// A member that has announced no version counts as older.
     ///
     /// `leads` says whether this node is the leader. The result is empty between two attempts.
     pub(crate) fn successors(&mut self, now: Now, leads: bool) -> Vec<NodeId> {

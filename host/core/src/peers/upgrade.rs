@@ -45,8 +45,9 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause between the announcements of an idle node.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// One node's part in agreeing on the protocol version of a group. Members *announce* to each other
-/// which versions they support and accept.
+/// One node's part in agreeing on the protocol version of a group. Each member *announces* the
+/// newest version that its build supports. Once all members support a version, a member also
+/// announces that it *accepts* it, that is, would vote for a batch in that version.
 #[derive(Debug)]
 pub(crate) struct Upgrade {
     node: NodeId,
@@ -54,8 +55,9 @@ pub(crate) struct Upgrade {
     /// [`CoreConfig::protocol_max`](crate::CoreConfig::protocol_max).
     supported: ProtocolVersion,
     /// The configured minimum version,
-    /// [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min). A new group may start with a
-    /// higher minimum, which falls back to this one after the first batch.
+    /// [`CoreConfig::protocol_min`](crate::CoreConfig::protocol_min). The minimum in force is in
+    /// `hold`. It equals this one, except that a new group may require a higher one for its first
+    /// batch.
     usual_oldest: ProtocolVersion,
     /// The newest version that any member can support with this group's state machine.
     newest: ProtocolVersion,
@@ -65,7 +67,8 @@ pub(crate) struct Upgrade {
     /// This node proposes no rise beyond this version. For a group that was added to the cluster
     /// later, it is the version of the first group.
     pub(crate) limit: ProtocolVersion,
-    /// For each member, the highest support and the latest acceptance that it has announced.
+    /// For each member, the highest version that it has announced to support, and the version that
+    /// it last announced to accept.
     announced: BTreeMap<NodeId, Announcement>,
     /// When a busy node repeats its announcement.
     repeat_at: Now,
@@ -96,7 +99,8 @@ impl Upgrade {
         }
     }
 
-    /// Limits the versions to those that the group's state machine uses.
+    /// Adapts the version range to the group's state machine, at startup. The group does not
+    /// upgrade to a version whose features that state machine does not use.
     ///
     /// `keeps_frames` says whether the state machine wants checkpoints to keep frames for
     /// subscribers. Older versions cannot do that, so such a group starts at the newest supported
@@ -116,9 +120,10 @@ impl Upgrade {
     /// old.
     #[inline]
     pub(crate) fn review(&mut self, state: &GroupState, engine: &EngineLoop) {
-        // A new group may have a raised minimum version (see `fit`). Return to the configured
-        // minimum after the first batch, or if `limit`, the first group's version, rules the raised
-        // one out.
+        // `hold.oldest` is the lowest version in which this node proposes. `fit` may have raised it
+        // for the first batch of a new group. Return to the configured value after that batch, or
+        // if the raised value exceeds `limit`: a group that was added to the cluster later must not
+        // get ahead of the first group's version.
         if state.has_batches() || self.limit < self.hold.oldest {
             self.hold.oldest = self.usual_oldest;
         }

@@ -45,7 +45,8 @@ impl GroupState {
         self.kept.is_some() && released_by(frame).is_some()
     }
 
-    /// Refuses `frame` if it is an invalid release. Ordinary frames always pass.
+    /// Validates `frame` if it is a *release*: a request to delete the frames that the group keeps
+    /// for subscribers, up to a position. Ordinary frames always pass.
     #[inline]
     pub(super) fn check_if_release(&self, frame: &Frame) -> Result<(), ReleaseRefusal> {
         let Some(position) = self.keeps_frames.then(|| released_by(frame)).flatten() else {
@@ -65,8 +66,11 @@ impl GroupState {
         place.map(drop).ok_or(ReleaseRefusal::Unknown(position))
     }
 
-    /// Keeps the accepted (`fresh`) frames of the batch that was just applied, and executes the
-    /// releases among them. Returns the slots of those releases.
+    /// Stores the accepted (`fresh`) frames of the batch just applied, so that subscribers can read
+    /// them after the log is trimmed.
+    ///
+    /// A *release* is a frame that asks to delete the stored frames up to a position. It is
+    /// executed instead of stored. Returns the slots (numbers in the batch) of the releases.
     ///
     /// It does not keep frames that the state machine has *voided*, that is, hidden from
     /// subscribers.

@@ -33,11 +33,11 @@ impl GroupState {
         self.machine.checkpoint_may_block()
     }
 
-    /// Decodes the batch of `entry` early, if the state machine wants to inspect each batch in
-    /// [`reserve`](Self::reserve).
+    /// Decodes the batch of `entry` before it is applied, so that [`reserve`](Self::reserve) can
+    /// ask the state machine whether the batch is slow enough to need its own thread.
     ///
-    /// Returns `None` otherwise, and for an entry without a readable batch. Applying the entry
-    /// reports an unreadable one.
+    /// Returns `None` if the state machine never has slow batches, or if the entry has no readable
+    /// batch. An unreadable batch is reported later, when the entry is applied.
     #[inline]
     pub(crate) fn preview(
         &self,

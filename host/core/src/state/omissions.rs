@@ -22,10 +22,13 @@ pub(crate) fn is_void(omitted: &[u32], slot: u32) -> bool {
 }
 
 impl GroupState {
-    /// Records which slots (frame numbers) of the batch just applied are hidden from subscribers.
+    /// Records which frames of the batch just applied are hidden from subscribers, because the log
+    /// itself does not show that. A *slot* is the number of a frame in its batch.
     ///
-    /// `fresh` has the accepted frames. `releases` has the slots of the frames that delete stored
-    /// frames. Those are marked *void*: accepted, but hidden.
+    /// Two kinds are hidden. The first were not accepted, such as duplicates; `fresh` has all the
+    /// others. The second were accepted but are *void*, and get the bit `VOID`: the frames that the
+    /// state machine has marked so, and the requests to delete old frames, whose slots are in
+    /// `releases`.
     pub(super) fn record_omissions(
         &mut self,
         index: Index,

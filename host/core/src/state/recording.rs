@@ -10,26 +10,30 @@ use super::apply::ApplyError;
 use super::results::{Recorder, Results};
 
 impl GroupState {
-    /// Finishes a batch, and returns the results that the shell must record, if any.
+    /// Finishes a batch. On a node without peers, returns the *results* to save: the values that
+    /// commands have changed since the last checkpoint.
     ///
-    /// During the startup replay, this adopts the previous build's values when it reaches their
-    /// index. It fails if the batch has run a step that this build must not replay.
+    /// During the replay at startup, changed code could compute other values than clients have
+    /// seen. This therefore replaces them with the results that the previous build saved. It fails
+    /// if the batch has run application code (a *step*) whose values may differ and were not saved.
     #[inline]
     pub(crate) fn end_batch(&mut self) -> Result<Option<Box<Results>>, ApplyError> {
         let Some(past) = self.recorder.past.as_ref() else { return Ok(None) };
         let (index, history) = (self.history.index(), self.history.hash());
         let Some(application) = self.machine.application() else { return Ok(None) };
-        // A batch after `past.end` is new. An older one may run a step only if it is replayable.
+        // `past.end` is the end of the log at startup, so a later batch runs for the first time.
+        // `replayable` has the batches that are safe to run again, such as those with saved
+        // results.
         let may_step = index > past.end || past.replayable.contains(&index);
         if !may_step && application.last_step() == index {
             let steps = application.steps_in(index..=index).unwrap_or_default();
             return Err(ApplyError::OtherBuild { steps });
         }
-        // If the previous build recorded its results at this index, adopt them. That requires the
-        // same history hash, which covers all replies so far.
+        // `taken` has the saved results. Adopt them at the index at which they were saved. The
+        // history hash must be the same as then, which shows that all replies so far are the same.
         match past.taken.clone().filter(|taken| taken.index == index) {
             Some(taken) if taken.history != history => {
-                // Record the difference. The replay goes on only if differences are tolerated.
+                // Record the difference. That fails a normal start, whereas a recovery continues.
                 let goes_on = self.depart(index, &taken.history);
                 goes_on.then_some(()).ok_or(ApplyError::OtherHistory { index, at: index })?;
             }
@@ -41,8 +45,12 @@ impl GroupState {
         Ok(self.new_results())
     }
 
-    /// Returns the results to record, if a step has run since the last call. Returns `None` during
-    /// the startup replay, and on a node with peers.
+    /// Returns the *results* to save: the values that commands have changed since the last
+    /// checkpoint. A node without peers saves them, so that a restart with changed code gets the
+    /// same values.
+    ///
+    /// Returns `None` if no application code has run since the last call, during the replay at
+    /// startup, and on a node with peers.
     pub(crate) fn new_results(&mut self) -> Option<Box<Results>> {
         let (index, Recorder { past, checkpoint, recorded }) = (self.applied(), &mut self.recorder);
         // `checkpoint` is `None` on a node with peers, and the replay lasts until `past.end`.

@@ -35,9 +35,11 @@ pub(crate) struct UnreadableEntry {
 impl Retained<'_> {
     /// Returns the index and slot after which a subscription from `from` starts.
     ///
-    /// `needs_void_marks` restricts the start to batches for which the node knows which frames are
-    /// *void*, that is, hidden from subscribers. Fails if the cursor is ahead of this node, or its
-    /// next frames are gone.
+    /// Fails if the cursor is ahead of this node, or its next frames are gone.
+    ///
+    /// The state machine marks some frames as *void*, such as refused commands, to hide them from
+    /// subscribers. An old checkpoint may lack these marks. With `needs_void_marks`, batches whose
+    /// marks may be missing count as gone.
     pub(super) fn start(
         &self,
         from: &Cursor,
@@ -54,6 +56,7 @@ impl Retained<'_> {
             Some(asked) => self.state.place_of(asked).ok_or_else(|| self.compacted())?,
         };
         planted!(GivenAgain, cursor = (cursor.0.saturating_sub(1), cursor.1));
+        // The slot `u32::MAX` stands for the end of a batch.
         let is_readable = |(index, slot): &(Index, u32)| {
             let first_wanted = if *slot == u32::MAX { index + 1 } else { *index };
             (first_wanted >= self.log.first() || first_wanted > reached.index)
@@ -100,9 +103,11 @@ impl Retained<'_> {
         SubscribeError::Compacted { oldest, snapshot }
     }
 
-    /// Returns the oldest readable position, and the position of the newest checkpoint. The
-    /// checkpoint is omitted if the group keeps frames, because it then has no state from which a
-    /// subscriber could start.
+    /// Returns where a subscriber can resume if its frames are gone: at the oldest frame that this
+    /// node still has, or after loading the state of the newest checkpoint.
+    ///
+    /// The second position is `None` if there is no checkpoint, or if the group is stateless, so
+    /// that its checkpoint has only frames.
     fn oldest(&self) -> (Position, Option<Position>) {
         let has_state = self.checkpoint > 0 && !self.state.keeps_frames();
         let snapshot = has_state.then(|| self.state.position_of(self.checkpoint, u32::MAX));

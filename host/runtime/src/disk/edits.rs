@@ -47,13 +47,14 @@ pub(crate) struct Found {
     group: GroupId,
     /// The index of the restored checkpoint.
     checkpoint: Index,
-    /// The index of the newest values that were compared. That is `checkpoint`, unless this build
-    /// adopts newer values from the previous build's results file.
+    /// The index of the newest values that were compared with the types. That is `checkpoint`,
+    /// unless the previous build has saved newer values in its results file.
     newest: Index,
     /// For each type, the fields that this build would drop or add.
     edits: Vec<Edit>,
-    /// Whether the log may have acknowledged commands whose results are not recorded. A replay
-    /// could change those results, so it needs the override [`REPLAY`] if it meets such a command.
+    /// Whether the log may have acknowledged commands for which the previous build has not saved
+    /// the computed values. Changed code could compute other values, so replaying such a command
+    /// needs the override [`REPLAY`].
     may_lose_results: bool,
 }
 
@@ -72,17 +73,19 @@ impl Found {
     }
 }
 
-/// Checks this build against the stored values of one data directory.
+/// Checks that a code change to the replicated types loses no values in one data directory.
 #[derive(Debug)]
 pub(crate) struct Edits {
     /// The data directory, for writing and removing files.
     root: Arc<dyn Disk>,
     /// Reads the small files of the data directory.
     files: Inventory,
-    /// Identifies this process in results files. `plan` adds each group's program hash and
-    /// checkpoint index.
+    /// The header for the results files, in which a single node saves the values that its commands
+    /// compute. It identifies the directory, the build and the boot of the machine. `plan`
+    /// completes it for each group.
     run: Owner,
-    /// The override ids from the settings (index 0), and from the file `CONSENT` (index 1).
+    /// The ids with which the operator waives checks: from the settings (index 0), and from the
+    /// file `CONSENT` (index 1).
     overrides: [BTreeSet<String>; 2],
 }
 
@@ -141,6 +144,11 @@ impl Edits {
 
     /// Plans the replay of a group whose `application` has just restored its checkpoint.
     ///
+    /// A node without peers saves the values that its commands compute in a *results file*. After a
+    /// code change, the new build replays the log and then adopts those values, so that
+    /// acknowledged commands keep their effect. The override `REPLAY` lets it replay commands whose
+    /// values are not saved.
+    ///
     /// `log` has the indexes after the checkpoint, and `is_alone` says whether the node has no
     /// peers. Returns how the types differ from the stored values, what the replay may run and must
     /// adopt, and the header for this process's results file.
@@ -190,8 +198,9 @@ impl Edits {
         Ok((found, past, own))
     }
 
-    /// Runs the startup checks on the stored `groups` with the state machines from `machine`, and
-    /// fails if a real start would. Writes nothing.
+    /// Tests whether this build could start on the stored `groups` without losing fields or
+    /// changing what acknowledged commands have done. Fails if a real start would, but writes
+    /// nothing. `machine` creates the state machine of each group.
     pub(crate) fn rehearse(
         &self,
         groups: &[GroupStores],
@@ -207,11 +216,13 @@ impl Edits {
             let mut checkpoint = stored.checkpoint()?;
             let checkpoint = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
             let mut replica = ReplayReplica::new(group, machine, checkpoint)?;
-            // Plan as a single node. A member of a cluster has no results file, so its plan is the
-            // same.
+            // `true` plans the replay as for a node without peers. Such a node saves the values
+            // that its commands compute in a results file. A cluster member has no such file, so
+            // the flag makes no difference for it.
             let (found, past, _) =
                 self.plan((group, log.clone()), replica.application().expect("checked"), true)?;
-            // The checks can fail during the replay only if results may be lost or are adopted.
+            // Replay the log only if that can fail: if it may have commands whose values were not
+            // saved, or if there are saved values (`taken`) to load.
             let must_replay = found.may_lose_results || past.taken.is_some();
             all.push(found);
             replica.set_past(past);
@@ -237,8 +248,9 @@ impl Edits {
         self.record_drops(found, is_snapshot)
     }
 
-    /// Checks the data at startup. If an override lets the start lose data, this first tries to
-    /// make a safety copy.
+    /// Checks at startup that this build loses no stored data. The operator can waive a check with
+    /// an *override*, an id in the settings or in the file `CONSENT`. If an override lets the start
+    /// lose data, this first tries to make a safety copy.
     ///
     /// `place` holds the data directory, its path, and the bytes that the copy must leave free. It
     /// is `None` without a real disk, and no copy is made then.
@@ -250,8 +262,9 @@ impl Edits {
     ) -> Result<(), OpenError> {
         let is_snapshot = false;
         let loses_fields = self.judge(found, is_alone, is_snapshot)?;
-        // The override `replay` causes a copy only if it is in the file `CONSENT` (`overrides[1]`).
-        // In the settings it is permanent, and would cause a copy at each deployment.
+        // The override `replay` lets changed code run acknowledged commands again. It causes a copy
+        // only if it is in the file `CONSENT` (`overrides[1]`). In the settings it is permanent,
+        // and would cause a copy at each deployment.
         let replays_once = self.overrides[1].contains(REPLAY);
         let is_overridden =
             loses_fields || replays_once && found.iter().any(|it| it.may_lose_results);
@@ -267,7 +280,8 @@ impl Edits {
             }
         }
         self.remember(found)?;
-        // Remove the stale results files, and last the file that marks them as stale.
+        // If the build that ran last does not update the results files (the saved values of
+        // commands), they are stale. Remove them, and last the marker file that says so.
         if self.follows_older_release() {
             let mut stale =
                 found.iter().map(|it| results_file(it.group)).chain([OLDER_RELEASE.into()]);
@@ -275,8 +289,9 @@ impl Edits {
                 remove(&*self.root, &name).map_err(|it| unusable(&name, &it))
             })?;
         }
-        // Remove the file, so that it cannot waive a later check by accident. Keep it while it is
-        // needed to drop fields, unless it has `replay`, which must apply to one start only.
+        // Remove `CONSENT`, so that it cannot waive a later check by accident. Keep it if it has
+        // just allowed dropping fields, because the next start may find them still stored. But
+        // always remove it if it has `replay`, which must apply to one start only.
         if (replays_once || !loses_fields)
             && let Err(error) = remove(&*self.root, CONSENT)
         {
@@ -291,8 +306,11 @@ impl Edits {
         self.record_drops(found, is_snapshot)
     }
 
-    /// Updates each group's file of dropped fields, and removes the file if it has no entries left.
-    /// `is_snapshot` says that the data is a received snapshot, which replaces the node's own.
+    /// Records in one file per group which stored fields this build drops. An older build that
+    /// needs those fields can then refuse to start, which it could not tell from the data alone.
+    ///
+    /// A file without entries is removed. `is_snapshot` says that the data is a received snapshot,
+    /// which replaces the node's own.
     fn record_drops(&self, found: &[Found], is_snapshot: bool) -> Result<(), OpenError> {
         for Found { group, checkpoint, edits, .. } in found {
             let (before, name) = (self.drops(*group)?, drops_file(*group));
@@ -306,8 +324,12 @@ impl Edits {
         Ok(())
     }
 
-    /// Fails if this build would lose stored fields, or needs fields that another build has
-    /// dropped, unless an override allows that. Returns whether an override was used.
+    /// Refuses a code change that loses data, unless the operator has given an override for it.
+    /// Returns whether an override was used.
+    ///
+    /// There are two cases. This build may not read (`lost`) or not write back (`unwritten`) a
+    /// stored field. Or another build has already deleted a field that this one needs
+    /// (`lacks_data`).
     ///
     /// `is_alone` says whether the node has no peers, and `is_snapshot` whether the data is a
     /// received snapshot.
@@ -317,12 +339,12 @@ impl Edits {
         for Found { group, newest, edits, .. } in found {
             let drops = self.drops(*group)?;
             for edit in edits {
-                // The version of the type for which this node has dropped fields that are needed
-                // now.
+                // Example: version 3 of the type ran here and deleted a field, and this build is a
+                // rollback to version 2. Then `dropped_for` is `Some(3)`.
                 let dropped_for = drops.missed_by(edit, *newest, is_snapshot);
-                // A checkpoint has every field that its writer encodes. So if this build has the
-                // version and schema that the checkpoint records as active, and must still fill a
-                // field with its default, another build has dropped that field.
+                // `Program::Active` means that this build has the same version and schema of the
+                // type as the checkpoint, which should therefore have every field. If one is
+                // missing (`filled` with its default), another build has deleted it.
                 let lacks_data = dropped_for.is_some()
                     || edit.program == Program::Active && !edit.filled.is_empty();
                 if !lacks_data && edit.lost.is_empty() && edit.unwritten.is_empty() {

@@ -18,7 +18,9 @@ const KEEPS_NONE: &str = "this node keeps no frames to release; only `Stateless`
                           state machines trim their log by themselves";
 
 impl HostNode {
-    /// Makes all nodes delete the kept frames up to `cursor`, and waits for the decisions.
+    /// *Releases* the frames (writes) up to `cursor`: all nodes delete the copies that they keep
+    /// for subscribers. This proposes one release to each affected group, and waits for the
+    /// decisions.
     pub(super) async fn release_frames(
         &self,
         cursor: &Cursor,

@@ -15,14 +15,18 @@ use super::files::CONSENT;
 /// The most field paths that one message lists.
 const NAMED_MAX: usize = 8;
 
-/// Returns the override id for exactly this code change: the type's name, and a short hash of its
-/// schema and the affected fields. An old override therefore cannot allow another loss.
+/// Returns the id that the operator must give to start this build although it loses data.
 ///
-/// `dropped_for` is the version of the type that has dropped needed fields, if there is one.
+/// The id is the type's name, and a short hash of its schema and the affected fields. It therefore
+/// fits only this code change, and a forgotten override cannot allow a later loss.
+///
+/// `dropped_for` is set if a build with that version of the type ran on this node before, and
+/// deleted fields that this build needs.
 pub(super) fn override_id(edit: &Edit, dropped_for: Option<u32>) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&edit.shape.to_le_bytes()).update(&dropped_for.unwrap_or(0).to_le_bytes());
-    // A zero byte ends each path, and an empty path separates the lost fields from the filled ones.
+    // Hash the paths of the fields that this build would drop, and then of those that it would fill
+    // with defaults. A zero byte ends each path, and an empty path separates the two lists.
     for path in edit.lost.union(&edit.unwritten).chain([&String::new()]).chain(&edit.filled) {
         hasher.update(path.as_bytes()).update(&[0]);
     }
