@@ -354,8 +354,8 @@ pub(crate) fn write_failure(kv: &Kv, error: KvError) -> Failure {
 pub(crate) fn read_failure(kv: &Kv, error: KvReadError) -> Failure {
     match error {
         KvReadError::Read(ReadError::Timeout) => Failure::service(format!(
-            "the nodes did not confirm the read in time: {}; `kv get --local` and `kv list \
-             --local` read from one node, and may return stale data",
+            "the nodes did not confirm the read in time: {}; in a cluster without access rules, \
+             `kv get --local` and `kv list --local` read from one node, and may return stale data",
             status_hint(kv)
         )),
         error => Failure::service(error),

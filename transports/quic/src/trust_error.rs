@@ -34,7 +34,8 @@ pub(crate) enum Distrust {
 
     #[error(
         "the other end has the secret of cluster {theirs}, not of cluster {ours}; check its \
-         address, and give all nodes the same secret"
+         address; all nodes and clients need the files of the same cluster, and new ones after a \
+         restore"
     )]
     SecretOfOtherCluster { theirs: ClusterId, ours: ClusterId },
     #[error(
