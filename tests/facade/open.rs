@@ -156,7 +156,7 @@ async fn fault_during_replay_closes_the_node_and_reports_the_cause()
     let error = Node::open_with(config(&directory), Counter::new(Gate::Panics).0).await;
     let error = error.unwrap_err();
     assert!(matches!(error, NodeError::Stopped(_)), "{error:?}");
-    assert!(error.to_string().contains("planted"), "{error}");
+    assert!(error.to_string().contains("a panic at index"), "{error}");
     check_intact(&directory).await
 }
 

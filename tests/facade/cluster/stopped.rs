@@ -107,10 +107,11 @@ async fn stopped_group_is_logged_and_named_by_its_peers() {
     for node in ["n2", "n3"] {
         assert!(error.contains(&format!("{node} has stopped after a fault")), "{error}");
         let start = format!("g0 has stopped on {node}");
-        let is_it = |line: &&String| line.starts_with(&start) && line.contains("fragile machine");
-        let lines: Vec<_> = LOG.lock().unwrap().iter().filter(is_it).cloned().collect();
-        assert!(matches!(&lines[..], [line] if line.contains("at the same frame")), "{lines:?}");
+        let is_it = |line: &String| line.starts_with(&start) && line.contains("at the same frame");
+        assert!(LOG.lock().unwrap().iter().any(is_it), "{node} has not logged its stop");
     }
+    let log = LOG.lock().unwrap();
+    assert_eq!(log.iter().filter(|line| line.contains("fragile machine")).count(), 2, "{log:?}");
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn state_machine_panic_stops_the_group_and_reports_the_index() {
     harness.open_session(1);
     let error = harness.decide(frame(1, 1, "panic")).unwrap_err();
     assert!(error.may_commit());
-    assert!(error.to_string().contains("asked to"), "{error}");
+    assert!(!error.to_string().contains("asked to"), "the message is only logged: {error}");
     assert!(error.to_string().contains("index 2"), "{error}");
     assert!(matches!(
         harness.decide(frame(1, 2, "x")),
