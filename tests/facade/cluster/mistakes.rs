@@ -204,6 +204,17 @@ async fn comparison_that_a_member_has_missed_is_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn candidate_keeps_waiting_while_its_group_is_halted() {
+    let cluster = raft().await;
+    let [node] = nodes::<1>(&cluster);
+    tally(node).propose(Command::Add(u64::MAX)).await.unwrap_err();
+    problem(node, "group_halted").await;
+    let election = node.locks().election(&shard(), "scheduler");
+    let ran = tokio::time::timeout(MINUTE, election.run(async |_| ())).await;
+    assert!(ran.is_err(), "a skip would find no candidate: {ran:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn panic_fails_its_caller_at_once_and_is_named_on_each_node() {
     let (cluster, began) = (raft().await, tokio::time::Instant::now());
     tally(nodes::<2>(&cluster)[1]).propose(Command::Add(u64::MAX)).await.unwrap_err();

@@ -140,7 +140,8 @@ impl Election {
     }
 
     /// Campaigns until this candidate is the leader. Retries through outages, and returns other
-    /// errors.
+    /// errors. A fault counts as an outage, because a group that has halted at a panic continues
+    /// once the operator skips that command.
     async fn win(&self, value: &str, options: &LockOptions) -> Result<Guard, LockError> {
         let mut backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(2));
         loop {
@@ -152,7 +153,7 @@ impl Election {
                 Err(error)
                     if matches!(
                         error.kind(),
-                        ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
+                        ErrorKind::Unavailable | ErrorKind::OutcomeUnknown | ErrorKind::Fault
                     ) =>
                 {
                     sleep(backoff.pause()).await;
