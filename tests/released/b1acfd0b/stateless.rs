@@ -1,0 +1,1 @@
+../9cdb6f9b/stateless.rs
