@@ -52,8 +52,10 @@ pub enum ProposeError {
     /// The node has no disk space, memory or file descriptors for new frames. Voting, reads and
     /// compaction continue.
     #[error(
-        "the disk or the memory of this node is full, or it has too many open files; its status \
-         names the cause and what to free, and the node then recovers by itself"
+        "the disk or the memory of this node is full, or it has too many open files; if this \
+         lasts, enlarge the volume, delete keys or files outside the data directory, `release` the \
+         frames of `Stateless`, or raise the limit, as its status says, and the node recovers by \
+         itself"
     )]
     StorageFull,
     /// The payload, or the list of frames, is larger than allowed.
