@@ -72,8 +72,8 @@ pub struct SetupError {
     problem: Box<FileProblem>,
 }
 
-/// What is wrong with the file. Each message is appended to the setting and path that
-/// [`SetupError`] prints.
+/// The reason why a configured file cannot be used. [`SetupError`] prints the setting and the
+/// file's path, followed by this message.
 #[derive(Debug, thiserror::Error)]
 enum FileProblem {
     #[error(" cannot be read: {0}; `quorate init-cluster --driver quorum` creates this file")]

@@ -43,7 +43,7 @@ pub(crate) enum AddressError {
 /// The result of looking up one `host:port`.
 type Answer = Result<Vec<SocketAddr>, AddressError>;
 
-/// What is cached about one `host:port`.
+/// The cached DNS lookup of one `host:port`.
 #[derive(Default)]
 struct Name {
     /// The answer that dials use, or `None` before the first lookup has ended.
